@@ -65,10 +65,14 @@ pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
             labels.len()
         ));
     }
-    labels.iter().try_for_each(|(key, value)| match key.is_empty() || key.contains('=') {
-        true => Err(format!("has the key {key:?}; a key must not be empty or contain =")),
-        false => check_printable(key).and(check_printable(value)),
-    })
+    for (key, value) in labels {
+        if key.is_empty() || key.contains('=') {
+            return Err(format!("has the key {key:?}; a key must not be empty or contain ="));
+        }
+        check_printable(key)?;
+        check_printable(value)?;
+    }
+    Ok(())
 }
 
 /// Bidirectional overrides could make one agent's row read as another's. The directional marks are allowed, because
@@ -88,8 +92,8 @@ mod tests {
     fn a_node_keeps_only_a_description_within_the_limits() {
         let received = |name: &str, label: &str| {
             let labels = [("site".to_owned(), label.to_owned())].into();
-            let (info, mut headers) =
-                (AgentInfo { name: Some(name.into()), labels, platform: None }, HeaderMap::new());
+            let info = AgentInfo { name: Some(name.into()), labels, platform: None };
+            let mut headers = HeaderMap::new();
             info.write(&mut headers);
             AgentInfo::read(&headers) == info
         };

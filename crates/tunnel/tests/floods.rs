@@ -63,7 +63,8 @@ async fn tasks_of_streams_that_were_reset_do_not_pile_up() {
     let last = 3 + 2 * u32::try_from(streams).unwrap();
     write.write_all(&frame(HEADERS, END_HEADERS, last, &head("GET", "/last"))).await.unwrap();
     let max = Arc::new(AtomicUsize::new(0));
-    let (running, seen) = (Arc::new(AtomicUsize::new(0)), max.clone());
+    let running = Arc::new(AtomicUsize::new(0));
+    let seen = max.clone();
     let mut accepting = Box::pin(async move {
         loop {
             let mut incoming = session.accept().await.unwrap().unwrap();

@@ -46,7 +46,8 @@ impl Tunnel {
     }
 
     async fn with(line: &Arc<Line>, node: Settings, agent: Settings) -> Tunnel {
-        let ((near, far), (arrived, incoming)) = (line.pipe(), mpsc::unbounded_channel());
+        let (near, far) = line.pipe();
+        let (arrived, incoming) = mpsc::unbounded_channel();
         let (started, delivery) = oneshot::channel();
         tokio::spawn(async move {
             let (mut session, _control) = AgentSession::handshake(far, &agent).await.unwrap();
@@ -68,8 +69,8 @@ impl Tunnel {
     /// Opens a stream, and returns both ends of its request body and of its response body.
     async fn stream(&mut self, length: Option<usize>) -> [(Sender, Receiver); 2] {
         let headers = HeaderMap::from_iter(length.map(|length| (header::CONTENT_LENGTH, length.into())));
-        let (mut request, mut response) =
-            (Request::post("http://service/").body(()).unwrap(), Response::new(()));
+        let mut request = Request::post("http://service/").body(()).unwrap();
+        let mut response = Response::new(());
         for sent in [request.headers_mut(), response.headers_mut()] {
             sent.clone_from(&headers);
             self.opener.windows().allow_move(sent);
@@ -90,7 +91,9 @@ impl Tunnel {
     }
 
     fn dial_lanes_with(&self, line: &Arc<Line>, settings: Settings) -> mpsc::UnboundedReceiver<Tunnel> {
-        let (opener, line, (opened, all)) = (self.opener.clone(), line.clone(), mpsc::unbounded_channel());
+        let opener = self.opener.clone();
+        let line = line.clone();
+        let (opened, all) = mpsc::unbounded_channel();
         tokio::spawn(async move {
             let lanes = Arc::new(BulkLanes::default());
             tokio::join!(lanes.relieve(&opener), async {
@@ -121,7 +124,8 @@ async fn transfer(
     trailers: Option<HeaderMap>,
 ) -> Result<(), ReceiveError> {
     let sent = Bytes::from((0..251).collect::<Vec<u8>>().repeat(length / 251 + 1)).slice(..length);
-    let (mut left, expected) = (sent.clone(), trailers.clone());
+    let mut left = sent.clone();
+    let expected = trailers.clone();
     tokio::spawn(async move {
         sender.data(sent, trailers.is_none()).await?;
         trailers.map_or(Ok(()), |trailers| sender.trailers(trailers))
@@ -240,9 +244,11 @@ async fn a_transfer_moves_only_once_it_delays_another_stream() {
 #[tokio::test(start_paused = true)]
 async fn moved_transfers_arrive_whole() {
     for seed in 0..10 {
-        let (mut rng, line) = (StdRng::seed_from_u64(seed), Line::new(1 << 20));
+        let mut rng = StdRng::seed_from_u64(seed);
+        let line = Line::new(1 << 20);
         let mut tunnel = Tunnel::open(&line).await;
-        let (mut lanes, _session) = (tunnel.dial_lanes(&line), tunnel.stream(None).await);
+        let mut lanes = tunnel.dial_lanes(&line);
+        let _session = tunnel.stream(None).await;
         let mut running = Vec::new();
         for _ in 0..8 {
             let length = rng.random_range(60_000..1_500_000);
@@ -303,7 +309,8 @@ async fn the_loss_of_a_bulk_lane_fails_its_transfer_and_nothing_else() {
     let line = Line::new(125_000);
     let mut tunnel = Tunnel::open(&line).await;
     let mut lanes = tunnel.dial_lanes(&line);
-    let ([_up, down], [keys, _echo]) = (tunnel.stream(None).await, tunnel.stream(None).await);
+    let [_up, down] = tunnel.stream(None).await;
+    let [keys, _echo] = tunnel.stream(None).await;
     let download = tokio::spawn(transfer(down, 4 << 20, None));
     sleep(15 * SECOND).await;
     lanes.try_recv().unwrap().driver.abort();

@@ -79,7 +79,8 @@ async fn unread_single_byte_frames_do_not_close_the_tunnel() {
     let other = incoming.recv().await.expect("the tunnel is still open");
     assert_eq!(other.request.uri().path(), "/other");
     for (id, mut stream) in ids.zip(unread) {
-        let (mut bytes, mut chunks) = (Vec::new(), 0);
+        let mut bytes = Vec::new();
+        let mut chunks = 0;
         while bytes.len() < BYTES {
             bytes.extend_from_slice(&stream.request.body_mut().data().await.unwrap().unwrap());
             chunks += 1;

@@ -190,8 +190,9 @@ async fn stalled_streams_time_out_but_idle_ones_do_not() {
         served.push((stream, respond));
         receiver
     };
-    let (mut stalled, mut bytes, mut events) =
-        (request_bytes(1000).await, request_bytes(1000).await, request_bytes(10).await);
+    let mut stalled = request_bytes(1000).await;
+    let mut bytes = request_bytes(1000).await;
+    let mut events = request_bytes(10).await;
     bytes.extend_timeout();
     assert_eq!(events.data().await.unwrap().unwrap().len(), 10);
     let silent = timeout(Duration::from_secs(100), events.data()).await;
@@ -318,7 +319,8 @@ async fn a_blocked_stream_does_not_hoard_the_connection_window() {
                 continue;
             }
             tokio::spawn(async move {
-                let (mut stream, mut body) = (stream, request.into_body());
+                let mut stream = stream;
+                let mut body = request.into_body();
                 while let Some(Ok(chunk)) = body.data().await {
                     body.flow_control().release_capacity(chunk.len()).unwrap();
                 }
@@ -393,7 +395,8 @@ async fn bidirectional_transfers_do_not_deadlock() {
 async fn slow(capacity: usize) -> (DuplexStream, DuplexStream) {
     let (near, near_end) = duplex(capacity);
     let (far, far_end) = duplex(capacity);
-    let ((from_near, to_near), (from_far, to_far)) = (split(near_end), split(far_end));
+    let (from_near, to_near) = split(near_end);
+    let (from_far, to_far) = split(far_end);
     tokio::spawn(throttle(from_near, to_far));
     tokio::spawn(throttle(from_far, to_near));
     (near, far)
@@ -413,7 +416,8 @@ async fn throttle(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStre
 async fn delayed(delay: Duration) -> (DuplexStream, DuplexStream) {
     let (near, near_end) = duplex(256 << 10);
     let (far, far_end) = duplex(256 << 10);
-    let ((mut from_near, mut to_near), (mut from_far, mut to_far)) = (split(near_end), split(far_end));
+    let (mut from_near, mut to_near) = split(near_end);
+    let (mut from_far, mut to_far) = split(far_end);
     tokio::spawn(async move { copy_delayed(&mut from_near, &mut to_far, delay).await });
     tokio::spawn(async move { copy_delayed(&mut from_far, &mut to_near, delay).await });
     (near, far)

@@ -181,7 +181,9 @@ mod tests {
     fn window_at_rate(max: u32, each: Duration) -> u32 {
         let start = Instant::now();
         let mut bdp = BdpEstimator::new(256 << 10, max, start);
-        (1..=1024).for_each(|n| bdp.grow_if_fast(u64::from(n) * 64 * KIB, start + each * n));
+        for n in 1..=1024 {
+            bdp.grow_if_fast(u64::from(n) * 64 * KIB, start + each * n);
+        }
         bdp.window()
     }
 

@@ -32,7 +32,8 @@ impl Payloads {
         if slice.len() < MIN_SHARED {
             return None;
         }
-        let (queued, part) = (self.0.lock(), slice.as_ptr_range());
+        let queued = self.0.lock();
+        let part = slice.as_ptr_range();
         let chunk = queued
             .iter()
             .find(|chunk| chunk.as_ptr() <= part.start && part.end <= chunk.as_ptr_range().end)?;

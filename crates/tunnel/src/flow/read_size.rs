@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn reads_grow_to_a_frame_in_a_long_transfer_and_shrink_for_a_trickle() {
-        let (mut size, frame) = (ReadSize::default(), MAX_FRAME as usize);
+        let mut size = ReadSize::default();
+        let frame = MAX_FRAME as usize;
         let lengths = [(); 4].map(|()| read(&mut size, repeat(0)).len());
         assert_eq!(lengths, [16 << 10, 64 << 10, MAX_EARLY_READ, MAX_EARLY_READ]);
         while size.total < LONG_TRANSFER {

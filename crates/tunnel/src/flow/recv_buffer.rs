@@ -154,7 +154,9 @@ mod tests {
     #[test]
     fn an_emptied_queue_holds_no_memory() {
         let mut queue = ChunkQueue::default();
-        (0..100).for_each(|_| queue.push(vec![0; SMALL_FRAME].into()));
+        for _ in 0..100 {
+            queue.push(vec![0; SMALL_FRAME].into());
+        }
         while queue.pop().is_some() {}
         assert_eq!((queue.chunks.capacity(), queue.small.capacity()), (0, 0));
     }

@@ -89,7 +89,8 @@ struct Queued<T: AsRef<[u8]>>(T, Arc<Transfer>);
 impl Windows {
     /// Starts a transfer on a stream that has carried `bytes` so far.
     pub(crate) fn transfer(&self, stream: StreamId, sends: bool, bytes: u32) -> Listed {
-        let (connection, bytes) = (*self.id.get_or_init(rand::random), bytes.into());
+        let connection = *self.id.get_or_init(rand::random);
+        let bytes = bytes.into();
         let transfer = Arc::new(Transfer {
             key: Key { connection, stream: stream.as_u32(), sends },
             queued: AtomicUsize::new(0),
@@ -137,7 +138,8 @@ impl Transfer {
     /// Records progress on the connection of `windows`.
     pub(crate) fn count(&self, bytes: usize, windows: &Windows) {
         let progress = &mut *self.progress.lock();
-        (progress.bytes, progress.at) = (progress.bytes + bytes as u64, Instant::now());
+        progress.bytes += bytes as u64;
+        progress.at = Instant::now();
         if !Arc::ptr_eq(&progress.line, windows.line()) {
             progress.line = windows.line().clone();
         }
@@ -232,7 +234,8 @@ impl Transfer {
                 sleep_until(at + limit).await;
             } else if !is_excused && line.queueing_delay().await >= SLOW_LINE {
                 let progress = &mut *self.progress.lock();
-                (progress.excused, progress.at) = (bytes, Instant::now());
+                progress.excused = bytes;
+                progress.at = Instant::now();
             } else if self.progress.lock().bytes == bytes {
                 return;
             }

@@ -13,8 +13,11 @@ use super::fragments::Fragments;
 /// Only the fragments of an unfinished message arrive in addition.
 pub fn websocket_fragments(input: &[u8]) {
     let rewrite = |step: usize| {
-        let (mut fragments, mut bytes) = (Fragments::new(()), input.to_vec());
-        bytes.chunks_mut(step).for_each(|chunk| fragments.rewrite(chunk));
+        let mut fragments = Fragments::new(());
+        let mut bytes = input.to_vec();
+        for chunk in bytes.chunks_mut(step) {
+            fragments.rewrite(chunk);
+        }
         (bytes, fragments.is_between_messages())
     };
     let whole = rewrite(usize::MAX);

@@ -106,7 +106,10 @@ impl<S: Io> WebSocketIo<S> {
     /// Sends a ping if one is due. Best effort: the next read or write reports errors, and a full socket is not idle.
     fn poll_ping(&mut self, cx: &mut Context<'_>) {
         // After `END` the peer stops reading, and unread pings would look like a stalled stream.
-        let Some(pings) = self.pings.as_mut().filter(|_| !self.sent_end) else { return };
+        if self.sent_end {
+            return;
+        }
+        let Some(pings) = &mut self.pings else { return };
         while pings.poll_tick(cx).is_ready() {
             let mut messages = Pin::new(&mut self.messages);
             if !self.write_pending && matches!(messages.as_mut().poll_ready(cx), Poll::Ready(Ok(()))) {
@@ -173,7 +176,8 @@ impl<S: Io> AsyncRead for WebSocketIo<S> {
                 Some(Err(Error::Protocol(ProtocolError::ResetWithoutClosingHandshake)))
                     if self.may_end_without_close() =>
                 {
-                    (self.received_end, self.is_peer_gone) = (true, true);
+                    self.received_end = true;
+                    self.is_peer_gone = true;
                 }
                 Some(Err(e)) => return Poll::Ready(Err(to_io(e))),
             }
@@ -240,8 +244,8 @@ mod tests {
         let agreed =
             HeaderMap::from_iter([(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(WS_TCP_PROTOCOL))]);
         let (near, far) = tokio::io::duplex(1000);
-        let (mut near, mut far) =
-            (client(near).await.negotiated(&agreed), server(far).await.negotiated(&agreed));
+        let mut near = client(near).await.negotiated(&agreed);
+        let mut far = server(far).await.negotiated(&agreed);
         let request = async {
             near.write_all(b"request").await.unwrap();
             near.shutdown().await.unwrap();
@@ -268,7 +272,8 @@ mod tests {
         let sent = [fragment(2), ping, fragment(0).repeat(598), fragment(0x80)].concat();
         for (missing, half_close) in [(0, false), (1, false), (fragment(0).len(), false), (0, true)] {
             let (near, mut far) = tokio::io::duplex(1021);
-            let (mut near, mut read) = (WebSocketIo { half_close, ..server(near).await }, Vec::new());
+            let mut near = WebSocketIo { half_close, ..server(near).await };
+            let mut read = Vec::new();
             let write = async {
                 far.write_all(&sent[..sent.len() - missing]).await.unwrap();
                 far.shutdown().await.unwrap();
@@ -296,7 +301,8 @@ mod tests {
     #[tokio::test]
     async fn bytes_cross_whatever_the_message_sizes() {
         let (near, far) = tokio::io::duplex(1000);
-        let (mut near, mut far) = (client(near).await, server(far).await);
+        let mut near = client(near).await;
+        let mut far = server(far).await;
         let sent: Vec<u8> = (0..3_000_000u32).map(|n| n as u8).collect();
         let expected = sent.clone();
         let write = async move {

@@ -83,7 +83,8 @@ impl<I> Clone for BufferedIo<I> {
 impl<I: Io> BufferedIo<I> {
     /// Wraps `io`. Writes outside a turn pass through.
     pub fn new(io: I) -> Self {
-        let (ahead, budget) = (ReadAhead::default(), PollBudget::default());
+        let ahead = ReadAhead::default();
+        let budget = PollBudget::default();
         let state = State {
             io,
             ahead,
@@ -133,7 +134,8 @@ impl<I: Io> BufferedIo<I> {
         // The lock must not be held here: h2 takes it to write to this stream.
         let polled = poll(cx);
         let state = &mut *self.state.lock();
-        (state.phase, state.was_blocked) = (Phase::Outside, state.is_blocked);
+        state.phase = Phase::Outside;
+        state.was_blocked = state.is_blocked;
         if let Poll::Ready(Err(error)) = state.poll_out(cx) {
             state.fail(error, cx);
         }
@@ -443,7 +445,8 @@ mod tests {
 
     #[test]
     fn a_write_that_timed_out_ends_a_stream_that_is_still_open() {
-        let (mut buffered, mut cx) = (buffered(0), Context::from_waker(Waker::noop()));
+        let mut buffered = buffered(0);
+        let mut cx = Context::from_waker(Waker::noop());
         buffered.state.lock().fail(ErrorKind::TimedOut.into(), &cx);
         let read = Pin::new(&mut buffered).poll_read(&mut cx, &mut ReadBuf::new(&mut [0]));
         assert!(matches!(read, Poll::Ready(Err(error)) if error.kind() == ErrorKind::TimedOut));

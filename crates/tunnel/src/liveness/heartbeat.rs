@@ -26,7 +26,8 @@ impl Heartbeat {
     /// Takes the connection's totals after each poll.
     pub(crate) fn is_due(&mut self, [received, sent]: [u64; 2], now: Instant) -> bool {
         if sent != self.at_send[1] {
-            (self.at_send, self.unanswered_since) = ([received, sent], None);
+            self.at_send = [received, sent];
+            self.unanswered_since = None;
         }
         received - self.at_send[0] >= MIN_DATA
             && now - *self.unanswered_since.get_or_insert(now) >= MAX_SILENCE

@@ -192,16 +192,27 @@ impl Lifecycle {
             Event::Ping if self.pending.is_some() => {}
             Event::Ping => self.next_ping = self.next_ping.min(now),
             Event::Probe(_) if self.link.is_down() => {}
-            Event::Probe(timeout) => (self.probe, self.next_ping) = (Some(now + timeout), now),
+            Event::Probe(timeout) => {
+                self.probe = Some(now + timeout);
+                self.next_ping = now;
+            }
             Event::ReportedSuspended if self.resumed_at.is_some_and(|at| now - at <= STALE_REPORT) => {}
             Event::ReportedSuspended => self.handle_event(Event::Probe(Duration::ZERO), now),
             Event::InstanceStarted if self.link.is_down() => self.link = Link::Closed(CloseReason::Restarted),
-            Event::InstanceStarted => (self.restarted_at, self.next_ping) = (Some(now), now),
+            Event::InstanceStarted => {
+                self.restarted_at = Some(now);
+                self.next_ping = now;
+            }
             Event::ConnectionLost(timeout) => self.go_down(Link::Disconnected { until: now + timeout }),
             Event::Resumed { has_progressed } => {
                 self.stalled_resumptions = if has_progressed { 0 } else { self.stalled_resumptions + 1 };
-                self.pending.iter_mut().for_each(|ping| ping.is_stale = true);
-                (self.probe, self.resumed_at, self.silence_end, self.next_ping) = (None, Some(now), now, now);
+                if let Some(ping) = &mut self.pending {
+                    ping.is_stale = true;
+                }
+                self.probe = None;
+                self.resumed_at = Some(now);
+                self.silence_end = now;
+                self.next_ping = now;
                 self.link = match self.stalled_resumptions {
                     MAX_STALLED_RESUMPTIONS.. => Link::Closed(CloseReason::NoProgress),
                     _ => Link::Unproven { since: now },
@@ -238,7 +249,9 @@ impl Lifecycle {
         if was_silent {
             self.silence_end = now;
             let outage = SILENCE + self.usual_rtt();
-            self.pending.iter_mut().for_each(|ping| ping.is_stale |= now - previous.max(ping.at) >= outage);
+            if let Some(ping) = &mut self.pending {
+                ping.is_stale |= now - previous.max(ping.at) >= outage;
+            }
         }
         self.probe = self.probe.map(|_| now + PROBE_EXTENSION);
         if self.received == self.received_at_pong + PING_BYTES && self.next_ping > now {
@@ -256,10 +269,13 @@ impl Lifecycle {
         let ping = self.pending.take()?;
         self.rtts = [self.rtts[1], u16::try_from((now - ping.at).as_millis()).unwrap_or(u16::MAX)];
         self.record_rtt(now - ping.at);
-        (self.probe, self.acknowledged, self.received_at_pong) = (None, Some(ping.at), self.received);
+        self.probe = None;
+        self.acknowledged = Some(ping.at);
+        self.received_at_pong = self.received;
         self.restarted_at.take_if(|at| ping.at >= *at);
         if matches!(self.link, Link::Unproven { .. }) && !ping.is_stale {
-            (self.link, self.stalled_resumptions) = (Link::Healthy, 0);
+            self.link = Link::Healthy;
+            self.stalled_resumptions = 0;
         }
         self.next_ping = match self.link.is_suspended() || self.restarted_at.is_some() {
             true => now,
@@ -337,8 +353,11 @@ impl Lifecycle {
 
     /// When a waiting request causes a PING, or with one outstanding, makes the link suspect.
     fn request_deadline(&self) -> Option<Instant> {
+        if self.link != Link::Healthy {
+            return None;
+        }
         // Before a request waited, the peer had no reason to send.
-        let silent_since = self.waiting_since.filter(|_| self.link == Link::Healthy)?.max(self.received_at);
+        let silent_since = self.waiting_since?.max(self.received_at);
         Some(match self.pending {
             Some(ping) => silent_since.max(ping.at) + SUSPECT_AFTER,
             None => silent_since + PING_AFTER * (1 << self.doublings.min(16)),

@@ -140,7 +140,8 @@ impl Line {
     /// When the session began, was resumed, or last received data after a silence. During one, it is now: the driver may
     /// not have reported the data that the caller has.
     pub fn silence_end(&self) -> Instant {
-        let (lifecycle, now) = (self.lifecycle.lock(), Instant::now());
+        let lifecycle = self.lifecycle.lock();
+        let now = Instant::now();
         if lifecycle.is_silent(now) { now } else { lifecycle.silence_end }
     }
 
@@ -212,7 +213,8 @@ impl Line {
         let mut lifecycle = self.lifecycle.lock();
         let before = (lifecycle.link(), lifecycle.role());
         let result = step(&mut lifecycle);
-        let (link, role) = (lifecycle.link(), lifecycle.role());
+        let link = lifecycle.link();
+        let role = lifecycle.role();
         if (link, role) != before {
             let bit = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
             let ending = bit(ENDING, link.is_closed() || role > Role::Leaving);

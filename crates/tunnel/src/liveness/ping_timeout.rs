@@ -39,7 +39,8 @@ impl PingTimeout {
     /// Records activity. `activity` is a counter that increases with every sign of life.
     pub fn observe(&mut self, activity: u64, now: Instant) {
         if activity != self.activity {
-            (self.activity, self.since) = (activity, now);
+            self.activity = activity;
+            self.since = now;
         }
     }
 

@@ -35,13 +35,15 @@ impl Fixture {
     }
 
     fn request(&mut self) {
-        (self.counters.requests, self.counters.is_waiting) = (self.counters.requests + 1, true);
+        self.counters.requests += 1;
+        self.counters.is_waiting = true;
     }
 
     /// Advances time to `millis` in steps of 100 ms, which is also the round trip.
     fn until(&mut self, millis: u64, responds: bool) -> Link {
         while self.millis < millis {
-            let (now, has_pong) = (self.now(), responds && self.lifecycle.pending().is_some());
+            let now = self.now();
+            let has_pong = responds && self.lifecycle.pending().is_some();
             self.counters.received += if has_pong { 17 } else { 0 };
             self.lifecycle.observe(self.counters, now);
             if has_pong {

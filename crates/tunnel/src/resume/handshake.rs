@@ -84,7 +84,8 @@ impl ResumeRequest {
     pub fn read(headers: &HeaderMap) -> Option<ResumeRequest> {
         let mut fields = std::str::from_utf8(headers.get(RESUME)?.as_bytes()).ok()?.splitn(4, ' ');
         let secret = u128::from_str_radix(fields.next()?, 16).ok()?.to_be_bytes();
-        let (attempt, received) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let attempt = fields.next()?.parse().ok()?;
+        let received = fields.next()?.parse().ok()?;
         Some(ResumeRequest { ticket: Ticket { owner: fields.next()?.to_owned(), secret }, attempt, received })
     }
 }

@@ -86,14 +86,13 @@ struct Rx {
 
 impl Machine {
     pub(super) fn new(replay: ReplayBuffer) -> Machine {
-        let (tx, rx) = Default::default();
         Machine {
             replay,
             received: 0,
             attempt: 0,
             resumed_at: None,
-            tx,
-            rx,
+            tx: Default::default(),
+            rx: Default::default(),
             is_finishing: false,
             has_ended: false,
         }
@@ -166,7 +165,9 @@ impl Machine {
 
     /// Decodes in place: moves the new data to the start of `input`, and returns its length.
     pub(super) fn receive(&mut self, input: &mut [u8]) -> io::Result<usize> {
-        let (rx, mut at, mut length) = (&mut self.rx, 0, 0);
+        let rx = &mut self.rx;
+        let mut at = 0;
+        let mut length = 0;
         while at < input.len() && !self.has_ended {
             if rx.remaining > 0 {
                 let count = rx.remaining.min(input.len() - at);
@@ -174,13 +175,16 @@ impl Machine {
                 if at + repeated != length {
                     input.copy_within(at + repeated..at + count, length);
                 }
-                (at, length) = (at + count, length + count - repeated);
-                (rx.remaining, rx.offset) = (rx.remaining - count, rx.offset + count as u64);
+                at += count;
+                length = length + count - repeated;
+                rx.remaining -= count;
+                rx.offset += count as u64;
                 self.received = self.received.max(rx.offset);
                 continue;
             }
             rx.header[rx.filled] = input[at];
-            (at, rx.filled) = (at + 1, (rx.filled + 1) % HEADER);
+            at += 1;
+            rx.filled = (rx.filled + 1) % HEADER;
             if rx.filled > 0 {
                 continue;
             }
@@ -232,9 +236,12 @@ impl Machine {
             }
             let payload = written.saturating_sub(tx.unsent);
             tx.unsent -= written - payload;
-            (tx.remaining, tx.offset) = (tx.remaining - payload, tx.offset + payload as u64);
+            tx.remaining -= payload;
+            tx.offset += payload as u64;
             if payload > 0 && !is_replaying {
-                first_bytes(data, payload).for_each(|slice| self.replay.push(slice));
+                for slice in first_bytes(data, payload) {
+                    self.replay.push(slice);
+                }
                 return Poll::Ready(Ok(payload));
             }
         }
@@ -242,7 +249,8 @@ impl Machine {
 
     /// Prepares the next headers, and returns whether there are any.
     fn begin_record(&mut self, offered: usize) -> bool {
-        let (tx, rx) = (&mut self.tx, &mut self.rx);
+        let tx = &mut self.tx;
+        let rx = &mut self.rx;
         if tx.sent_end {
             return false;
         }

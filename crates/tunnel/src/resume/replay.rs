@@ -73,12 +73,16 @@ impl ReplayBuffer {
 
     pub(super) fn push(&mut self, data: &[u8]) {
         let charged = self.charge();
-        match self.payloads.share(data).filter(|_| self.budget.0.load(Relaxed) < MAX_SHARED_REPLAY) {
-            Some(shared) => {
+        match self.payloads.share(data) {
+            Some(shared) if self.budget.0.load(Relaxed) < MAX_SHARED_REPLAY => {
                 self.chunks.push_back((self.end, Chunk::Shared(shared)));
                 self.end += data.len() as u64;
             }
-            None => data.chunks(MAX_CHUNK).for_each(|data| self.copy(data)),
+            _ => {
+                for chunk in data.chunks(MAX_CHUNK) {
+                    self.copy(chunk);
+                }
+            }
         }
         if self.charge() > charged {
             self.budget.0.fetch_add(self.charge() - charged, Relaxed);

@@ -22,7 +22,8 @@ fn machine() -> Machine {
 /// Records decode the same however reads split them, and a request survives being relayed.
 pub fn resume_records(input: &[u8]) {
     let decode = |size: usize| {
-        let (mut machine, mut data) = (machine(), Vec::new());
+        let mut machine = machine();
+        let mut data = Vec::new();
         let _ = machine.send(&[IoSlice::new(&[0; LIMIT])], |slices| Poll::Ready(Ok(slices[0].len())));
         for chunk in input.to_vec().chunks_mut(size) {
             let length = machine.receive(chunk).ok()?;
@@ -42,7 +43,8 @@ pub fn resume_records(input: &[u8]) {
 pub fn resume_cuts(events: &[u8]) {
     let mut pair = Pair::new();
     for event in events.as_chunks::<2>().0 {
-        let (end, amount) = (usize::from(event[0] & 1), usize::from(event[1]));
+        let end = usize::from(event[0] & 1);
+        let amount = usize::from(event[1]);
         let recent = pair.connections.len().saturating_sub(1 + amount % 3);
         match event[0] >> 4 {
             0..=2 => pair.write(end, amount),
@@ -55,7 +57,9 @@ pub fn resume_cuts(events: &[u8]) {
         }
     }
     pair.dial();
-    (0..3).for_each(|_| pair.advance_handshake(pair.connections.len() - 1));
+    for _ in 0..3 {
+        pair.advance_handshake(pair.connections.len() - 1);
+    }
     for end in [AGENT, NODE].repeat(100) {
         pair.write(end, usize::MAX);
         pair.read(1 - end, usize::MAX);
@@ -118,7 +122,8 @@ impl Pair {
         let machine = &mut self.ends[end].machine;
         let Connection { in_flight, is_cut, .. } = &mut self.connections[machine.attempt() as usize];
         let amount = if is_cut[end] { 0 } else { amount.min(in_flight[end].len()) };
-        let (mut input, at) = (Vec::from_iter(in_flight[end].drain(..amount)), machine.received() as usize);
+        let mut input = Vec::from_iter(in_flight[end].drain(..amount));
+        let at = machine.received() as usize;
         let length = machine.receive(&mut input).expect("the records are valid");
         assert_eq!(input[..length], self.ends[1 - end].data[at..at + length]);
     }

@@ -99,7 +99,9 @@ impl ResumeHandle {
             state.was_closed = false;
             let (in_use, closed) = oneshot::channel();
             state.connection = Some(Connection { io, has_write_failed: false, _in_use: Some(in_use) });
-            state.line.iter().for_each(|(line, _)| line.send(Event::Resumed { has_progressed }));
+            if let Some((line, _)) = &state.line {
+                line.send(Event::Resumed { has_progressed });
+            }
             state.waker.wake_by_ref();
             Ok(closed)
         });
@@ -251,7 +253,8 @@ impl AsyncWrite for ResumableStream {
 impl Drop for ResumableStream {
     /// Best effort: a peer that misses the end takes it for a broken connection.
     fn drop(&mut self) {
-        let (state, cx) = (&mut *self.0.lock(), &mut Context::from_waker(Waker::noop()));
+        let state = &mut *self.0.lock();
+        let cx = &mut Context::from_waker(Waker::noop());
         state.machine.finish();
         state.machine.abort();
         // A blocked write may set a timer.

@@ -225,7 +225,8 @@ impl<I: Io> AgentSession<I> {
 
     /// For another task: returns the bytes that streams have read so far, or `None` while no stream is open.
     pub fn watch_streams(&self) -> Box<dyn Fn() -> Option<u64> + Send + Sync> {
-        let (windows, own_references) = (Arc::downgrade(&self.windows), self.own_references);
+        let windows = Arc::downgrade(&self.windows);
+        let own_references = self.own_references;
         Box::new(move || (windows.strong_count() > own_references).then_some(windows.upgrade()?.consumed()))
     }
 
@@ -267,7 +268,9 @@ fn accept_control(
         response.headers_mut().insert(PING_INTERVAL, settings.ping_interval.as_secs().into());
     }
     // Indexing would allocate a header table on every idle tunnel.
-    response.headers_mut().values_mut().for_each(|value| value.set_sensitive(true));
+    for value in response.headers_mut().values_mut() {
+        value.set_sensitive(true);
+    }
     let send = respond.send_response(response, false)?;
     Ok(ControlStream::new(send, request.into_body()))
 }

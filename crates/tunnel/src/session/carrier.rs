@@ -85,7 +85,8 @@ pub(super) fn accept(
 ) {
     let attach = || {
         let mut parts = request.uri().path().strip_prefix(PATH)?.split('/');
-        let (connection, stream) = (read_id(parts.next()?)?, parts.next()?.parse().ok()?);
+        let connection = read_id(parts.next()?)?;
+        let stream = parts.next()?.parse().ok()?;
         let origin = siblings?.0.lock().get(&connection)?.upgrade()?;
         let transfer = origin.find_transfer(Key { connection, stream, sends: parts.next()? == "down" })?;
         if transfer.key.sends {

@@ -117,7 +117,8 @@ impl Maintenance {
         connection: &mut impl Connection,
     ) -> Poll<SessionError> {
         self.windows.line().set_driver(cx.waker());
-        let (received, needed) = (self.windows.received(), self.bdp.window());
+        let received = self.windows.received();
+        let needed = self.bdp.window();
         self.bdp.grow_if_fast(received, now);
         let mut grown = self.bdp.window() > needed;
         match self.is_pinging.then(|| self.pings.poll_pong(cx)) {
@@ -184,7 +185,8 @@ impl Maintenance {
         let min_rtt = self.windows.line().min_rtt();
         self.acknowledged = self.observe(now, |lifecycle| lifecycle.handle_pong(now));
         let Some(SentPing { at, received: before, .. }) = self.acknowledged else { return };
-        let (received, rtt) = (self.windows.received(), now - at);
+        let received = self.windows.received();
+        let rtt = now - at;
         self.load.round_trip.record(rtt);
         self.windows.flush_counters();
         if !self.bdp.grow_if_unqueued(received - before, rtt, min_rtt) {

@@ -96,8 +96,11 @@ fn describe_ends(settings: &Settings, response: &HeaderMap) -> Ends {
 
 /// An agent on a metered line may lengthen the interval, unless the node's operator has shortened it.
 fn ping_interval(own: Duration, response: &HeaderMap) -> Duration {
+    if own < DEFAULT_PING_INTERVAL {
+        return own;
+    }
     let requested = response.get(PING_INTERVAL).and_then(|seconds| seconds.to_str().ok()?.parse().ok());
-    let requested = requested.filter(|_| own >= DEFAULT_PING_INTERVAL).map(Duration::from_secs);
+    let requested = requested.map(Duration::from_secs);
     own.max(requested.unwrap_or_default().min(MAX_PING_INTERVAL))
 }
 
@@ -174,7 +177,9 @@ impl<I: Io> Driver<I> {
     /// of file.
     #[must_use]
     pub fn resumable(self, handle: Option<&ResumeHandle>) -> Self {
-        handle.into_iter().for_each(|handle| self.maintenance.enable_resume(handle));
+        if let Some(handle) = handle {
+            self.maintenance.enable_resume(handle);
+        }
         self
     }
 

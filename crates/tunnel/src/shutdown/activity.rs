@@ -132,11 +132,14 @@ pub(crate) fn record(half: Half, bytes: usize, has_backlog: bool) {
         }
         let now = Instant::now();
         if now - traffic.counted_since >= IDLE_AFTER {
-            (traffic.counted_since, traffic.bytes) = (now, 0);
+            traffic.counted_since = now;
+            traffic.bytes = 0;
         }
         traffic.bytes += bytes;
         if traffic.bytes >= BUSY_BYTES {
-            (traffic.busy_at, traffic.counted_since, traffic.bytes) = (now, now, 0);
+            traffic.busy_at = now;
+            traffic.counted_since = now;
+            traffic.bytes = 0;
         }
     });
 }

@@ -93,7 +93,9 @@ impl StreamTracker {
 
     /// Aborts long-lived streams, now and from now on.
     pub fn abort_long_lived(&self) {
-        self.shards.iter().for_each(|shard| shard.abort.cancel());
+        for shard in self.shards.iter() {
+            shard.abort.cancel();
+        }
     }
 
     /// Waits until each stream that is open now has ended or been idle. Thousands are never all idle at once.
@@ -115,7 +117,8 @@ impl StreamTracker {
     fn register(&self) -> (Arc<Activity>, &Shard) {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static SHARD: usize = THREADS.fetch_add(1, Relaxed) % SHARDS);
-        let (activity, shard) = (Arc::default(), &self.shards[SHARD.with(|shard| *shard)]);
+        let activity = Arc::default();
+        let shard = &self.shards[SHARD.with(|shard| *shard)];
         let streams = &mut *shard.streams.lock();
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.strong_count() > 0);
@@ -225,7 +228,9 @@ mod tests {
     #[test]
     fn streams_that_have_ended_do_not_accumulate() {
         let tracker = StreamTracker::default();
-        (0..1000).for_each(|_| drop(tracker.register()));
+        for _ in 0..1000 {
+            drop(tracker.register());
+        }
         assert!(tracker.shards.iter().all(|shard| shard.streams.lock().len() < 10));
     }
 }

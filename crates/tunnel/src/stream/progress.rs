@@ -134,7 +134,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn first_end_is_the_earliest_expiry() {
-        let (second, progress) = (Duration::from_secs(1), Progress::default());
+        let second = Duration::from_secs(1);
+        let progress = Progress::default();
         sleep(second).await;
         progress.touch();
         let first =

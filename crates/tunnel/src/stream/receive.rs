@@ -205,9 +205,8 @@ impl Receiver {
 
     /// At the end of the data, switches to the carrier if the sender has. Returns whether it did.
     fn poll_move(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ReceiveError>> {
-        let (Some(bulk), Source::Streaming(source)) = (&mut self.bulk, &mut self.source) else {
-            return Poll::Ready(Ok(false));
-        };
+        let Some(bulk) = &mut self.bulk else { return Poll::Ready(Ok(false)) };
+        let Source::Streaming(source) = &mut self.source else { return Poll::Ready(Ok(false)) };
         if let Carrier::Receive(carrier) = bulk.transfer.0.take_carrier() {
             // Trailers are what has ended the data, so there is nothing to wait for.
             match source.slot.stream().as_mut().ok_or(ReceiveError::Stalled)?.poll_trailers(cx)? {

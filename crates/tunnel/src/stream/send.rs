@@ -196,9 +196,8 @@ impl Sender {
         if self.bulk.is_none() && wanted.saturating_add(self.sent as usize) >= TRANSFER as usize {
             self.transfer();
         }
-        let (Some(bulk), Some(windows)) = (&mut self.bulk, &mut self.windows) else {
-            return Poll::Ready(Ok(wanted));
-        };
+        let Some(bulk) = &mut self.bulk else { return Poll::Ready(Ok(wanted)) };
+        let Some(windows) = &mut self.windows else { return Poll::Ready(Ok(wanted)) };
         if let Carrier::Send(mut carrier, lane) = bulk.transfer.0.take_carrier()
             && carrier.poll_reset(cx).is_pending()
         {
@@ -208,8 +207,8 @@ impl Sender {
             *windows = lane;
             bulk.transfer.0.complete_move();
         }
-        let max;
-        (bulk.frame_size, max) = windows.frame_size().of_transfer();
+        let (frame_size, max) = windows.frame_size().of_transfer();
+        bulk.frame_size = frame_size;
         // After a reset, the poll for window returns the error.
         if bulk.transfer.0.poll_queued(cx, max).is_pending() && self.stream.poll_reset(cx).is_pending() {
             activity::record(Half::Send, 0, true);

@@ -32,7 +32,10 @@ pub fn with(headers: &HeaderMap, configured: Option<Duration>) -> ResponseTimeou
     }
     let mut accepted = headers.get_all(header::ACCEPT).into_iter();
     let events = accepted.any(|value| headers::has_token(value, "text/event-stream"));
-    configured.filter(|_| !events).map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)
+    if events {
+        return ResponseTimeout::Unlimited;
+    }
+    configured.map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)
 }
 
 #[cfg(test)]
