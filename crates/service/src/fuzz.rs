@@ -36,7 +36,9 @@ pub fn service_request(input: &[u8]) {
     let body = Bytes::copy_from_slice(&body[..body.len().min(MAX_BODY)]);
     let Some((request, ended)) = request(head) else { return };
     let Ok(head) = ServiceRequest::parse(request.into_parts().0, ended) else { return };
-    let (method, framing, upgrade) = (head.method.clone(), head.framing, head.upgrade.is_some());
+    let method = head.method.clone();
+    let framing = head.framing;
+    let upgrade = head.upgrade.is_some();
     let declares_zero =
         framing == Framing::Absent && !upgrade && crate::client::request::expects_body(&method);
     let framing = if declares_zero { Framing::Length(0) } else { framing };
@@ -50,7 +52,8 @@ pub fn service_request(input: &[u8]) {
     let target = Uri::from(head.path.clone()).to_string();
     let service = Script::new(b"", 1);
     let written = service.written.clone();
-    let (mut conn, host) = (H1Connection::new(Box::new(service)), Authority::from_static("service:1"));
+    let mut conn = H1Connection::new(Box::new(service));
+    let host = Authority::from_static("service:1");
     complete(conn.exchange((&head, &host), Body::streaming(Chunks(body.clone())), &|_, _| {})).err();
     let bytes = written.lock();
     let mut headers = [httparse::EMPTY_HEADER; 256];
@@ -72,7 +75,8 @@ pub fn service_request(input: &[u8]) {
     let connection = values("connection");
     assert!(if upgrade { connection == [b"Upgrade"] } else { connection.is_empty() });
     assert_eq!(values("upgrade").len(), usize::from(upgrade));
-    let (lengths, codings) = (values("content-length"), values("transfer-encoding"));
+    let lengths = values("content-length");
+    let codings = values("transfer-encoding");
     let rest = &bytes[length..];
     match framing {
         Framing::Open => {
@@ -135,12 +139,13 @@ pub(crate) struct ReadResponse {
 pub(crate) fn read_response(method: &Method, input: &[u8], step: usize) -> Option<ReadResponse> {
     let request =
         ServiceRequest::new(method.clone(), PathAndQuery::from_static("/"), None, HeaderMap::new(), None);
-    let (mut conn, host) =
-        (H1Connection::new(Box::new(Script::new(input, step))), Authority::from_static("a"));
+    let mut conn = H1Connection::new(Box::new(Script::new(input, step)));
+    let host = Authority::from_static("a");
     let informational = Mutex::new(Vec::new());
     let on_informational = |status, _| informational.lock().push(status);
     let head = complete(conn.exchange((&request, &host), Body::default(), &on_informational)).ok()?.parts;
-    let (mut data, mut trailers) = (Vec::new(), HeaderMap::new());
+    let mut data = Vec::new();
+    let mut trailers = HeaderMap::new();
     let body = loop {
         match complete(poll_fn(|cx| conn.poll_frame(cx))).map(|frame| frame.map(Frame::into_data)) {
             Some(Ok(Ok(chunk))) => data.extend_from_slice(&chunk),
@@ -149,7 +154,8 @@ pub(crate) fn read_response(method: &Method, input: &[u8], step: usize) -> Optio
             None => break Some((data, trailers)),
         }
     };
-    let (informational, reusable) = (informational.into_inner(), conn.make_idle());
+    let informational = informational.into_inner();
+    let reusable = conn.make_idle();
     Some(ReadResponse { informational, status: head.status, headers: head.headers, body, reusable })
 }
 

@@ -221,9 +221,10 @@ impl Connector {
 
     /// Opens a raw TCP connection and returns it with the host name. `None` unless the service is plaintext TCP.
     pub(crate) async fn without_tls(&self) -> Option<(TcpStream, String)> {
-        let (ConnectTarget::Tcp { host, port, keepalive }, None) = (&self.destination, &self.tls) else {
+        let ConnectTarget::Tcp { host, port, keepalive } = &self.destination else { return None };
+        if self.tls.is_some() {
             return None;
-        };
+        }
         Some((dial(host, *port, *keepalive).await.ok()?, host.clone()))
     }
 

@@ -72,7 +72,8 @@ impl Destinations {
         keepalive: Option<Duration>,
     ) -> Connector {
         Connector::checked(Box::new(move || {
-            let (destinations, destination) = (self.clone(), destination.clone());
+            let destinations = self.clone();
+            let destination = destination.clone();
             Box::pin(async move { destinations.connect(&destination, keepalive).await })
         }))
     }
@@ -104,7 +105,8 @@ impl Destinations {
 
     /// Returns the permitted addresses of a destination, of which there is at least one.
     async fn resolve(&self, destination: &DestinationAddr) -> Result<Vec<SocketAddr>, AgentFailure> {
-        let (list, port) = (&self.list, destination.port);
+        let list = &self.list;
+        let port = destination.port;
         let mut found = match &destination.host {
             None => return Err(AgentFailure::InvalidDestination),
             Some(DestinationHost::Ip(ip)) => vec![SocketAddr::new(*ip, port)],
@@ -145,7 +147,8 @@ async fn limit_if_slow<T, P>(
 impl<'a> Stalled<'a> {
     fn enter(destinations: &'a Destinations, destination: &'a DestinationAddr) -> Option<Stalled<'a>> {
         let mut stalled = destinations.stalled.lock();
-        let (own, all) = (stalled.get(destination).copied().unwrap_or(0), stalled.values().sum::<usize>());
+        let own = stalled.get(destination).copied().unwrap_or(0);
+        let all = stalled.values().sum::<usize>();
         (own < MAX_STALLED_PER_DESTINATION && all < MAX_STALLED_PER_LISTENER).then(|| {
             stalled.insert(destination.clone(), own + 1);
             Stalled(destinations, destination)
@@ -186,10 +189,12 @@ mod tests {
     #[tokio::test]
     async fn a_slow_lookup_is_not_a_stalled_attempt() {
         let service = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (all, addr) = (Arc::new(destinations("db:1", None)), service.local_addr().unwrap());
+        let all = Arc::new(destinations("db:1", None));
+        let addr = service.local_addr().unwrap();
         let mut attempts = tokio::task::JoinSet::new();
         for _ in 0..2 * MAX_STALLED_PER_DESTINATION {
-            let (all, destination) = (all.clone(), "db:1".parse::<DestinationAddr>().unwrap());
+            let all = all.clone();
+            let destination = "db:1".parse::<DestinationAddr>().unwrap();
             let lookup = async move {
                 tokio::time::sleep(STALL_THRESHOLD * 3 / 2).await;
                 Ok(vec![addr])

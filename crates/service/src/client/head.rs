@@ -20,7 +20,8 @@ pub struct ResponseHead {
 /// Prepares a response head for the client. Removes hop-by-hop headers, Piko's own headers, and all framing except a
 /// single `Content-Length`.
 pub fn normalize(parts: &mut response::Parts) -> Result<(), AgentFailure> {
-    let (kinds, mut coding) = (HeaderKinds::of(&parts.headers), Coding::Absent);
+    let kinds = HeaderKinds::of(&parts.headers);
+    let mut coding = Coding::Absent;
     if kinds.contains(HeaderKind::TransferEncoding) {
         let values = parts.headers.get_all(header::TRANSFER_ENCODING).into_iter();
         coding = values.map(HeaderValue::as_bytes).fold(coding, Coding::and);
@@ -62,7 +63,7 @@ pub(super) fn normalize_classified(
     if let Some(trailer) = trailer {
         headers.insert(header::TRAILER, trailer);
     }
-    if let Some(length) = length.filter(|_| keeps_length) {
+    if keeps_length && let Some(length) = length {
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
     }
     Ok(length)

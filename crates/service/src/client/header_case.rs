@@ -27,7 +27,9 @@ impl HeaderCase {
         out.extend_from_slice(name.as_bytes());
         if self == HeaderCase::Capitalized && !name.starts_with("x-piko-") {
             let words = out[start..].split_mut(|byte| *byte == b'-');
-            words.filter_map(<[u8]>::first_mut).for_each(u8::make_ascii_uppercase);
+            for initial in words.filter_map(<[u8]>::first_mut) {
+                initial.make_ascii_uppercase();
+            }
             // Some devices need the spelling of RFC 6455.
             if name.starts_with("sec-websocket-") {
                 out[start + "Sec-Web".len()] = b'S';

@@ -118,7 +118,8 @@ mod tests {
 
     /// Takes (started, ended, received) samples, 20 s apart, and returns whether each triggers a PING.
     fn pings(samples: &[(u64, u64, u64)]) -> Vec<bool> {
-        let (mut schedule, start) = (PingSchedule::default(), Instant::now());
+        let mut schedule = PingSchedule::default();
+        let start = Instant::now();
         let at = |n: usize| start + PING_INTERVAL * u32::try_from(n).unwrap_or_default();
         let sample = |(n, &(started, ended, received)): (usize, &(u64, u64, u64))| {
             schedule.should_ping(Counters { started, ended, received }, at(n))

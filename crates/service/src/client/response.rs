@@ -85,7 +85,9 @@ impl Body for &ResponseBody {
         let frame = ready!(pooled.poll_frame(cx));
         if let Some(Ok(frame)) = &frame {
             *bytes_read += frame.data_ref().map_or(0, Bytes::len) as u64;
-            tap.iter().for_each(|tap| tap.on_frame(frame));
+            if let Some(tap) = tap {
+                tap.on_frame(frame);
+            }
         }
         Poll::Ready(frame)
     }

@@ -19,7 +19,9 @@ pub struct AbortOnDrop(BoxIo);
 impl AbortOnDrop {
     /// Wraps a stream.
     pub fn new(io: BoxIo) -> AbortOnDrop {
-        tcp(&*io).into_iter().for_each(|tcp| set_reset_on_close(tcp, true));
+        if let Some(tcp) = tcp(&*io) {
+            set_reset_on_close(tcp, true);
+        }
         AbortOnDrop(io)
     }
 }
@@ -61,7 +63,9 @@ impl AsyncWrite for AbortOnDrop {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
-        tcp(&*self.0).into_iter().for_each(|tcp| set_reset_on_close(tcp, false));
+        if let Some(tcp) = tcp(&*self.0) {
+            set_reset_on_close(tcp, false);
+        }
         Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

@@ -33,7 +33,8 @@ pub async fn copy_bidirectional(
 ) -> Result<()> {
     let (mut from_near, mut to_near) = split(DeferredWriteError::new(near));
     let (mut from_far, mut to_far) = split(DeferredWriteError::new(far));
-    let (near_ended, far_ended) = (CancellationToken::new(), CancellationToken::new());
+    let near_ended = CancellationToken::new();
+    let far_ended = CancellationToken::new();
     // Borrows the streams, since dropping one resets it.
     let both = async {
         tokio::try_join!(
@@ -71,7 +72,8 @@ async fn copy_one_direction(
     to: &mut (impl AsyncWrite + Unpin),
     ended: &CancellationToken,
 ) -> Result<()> {
-    let (mut size, mut chunk) = (ReadSize::default(), BytesMut::new());
+    let mut size = ReadSize::default();
+    let mut chunk = BytesMut::new();
     // One side is always a socket, so tokio's cooperative budget makes this loop yield.
     while poll_fn(|cx| size.poll_read(from, cx, &mut chunk)).await? > 0 {
         to.write_all_buf(&mut chunk).await?;
@@ -103,8 +105,10 @@ mod tests {
 
     /// Returns two peers and the task that copies between them.
     async fn proxied() -> (TcpStream, TcpStream, tokio::task::JoinHandle<Result<()>>) {
-        let ((near, a), (b, far)) = (pair().await, pair().await);
-        let (a, b) = (AbortOnDrop::new(Box::new(a)), AbortOnDrop::new(Box::new(b)));
+        let (near, a) = pair().await;
+        let (b, far) = pair().await;
+        let a = AbortOnDrop::new(Box::new(a));
+        let b = AbortOnDrop::new(Box::new(b));
         (near, far, tokio::spawn(copy_bidirectional(a, b, pending(), false)))
     }
 
@@ -140,7 +144,8 @@ mod tests {
     /// `tokio::io::copy` loses buffered data when a read error follows it.
     #[tokio::test]
     async fn slow_reader_receives_the_final_data_of_a_service_that_resets() {
-        let ((mut near, slow), (to_service, mut service)) = (duplex(4), pair().await);
+        let (mut near, slow) = duplex(4);
+        let (to_service, mut service) = pair().await;
         let task = tokio::spawn(copy_bidirectional(slow, to_service, pending(), false));
         near.write_all(b"an upload, and more").await.unwrap();
         service.write_all(b"that is too much for me").await.unwrap();

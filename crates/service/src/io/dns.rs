@@ -79,7 +79,9 @@ impl Resolver {
             Some(Err(e)) => return Err(io::Error::new(e.kind(), e.to_string())),
             None => return Err(io::Error::other(format!("DNS lookup of {host} was cancelled"))),
         };
-        addrs.iter_mut().for_each(|addr| addr.set_port(port));
+        for addr in &mut addrs {
+            addr.set_port(port);
+        }
         Ok(addrs)
     }
 
@@ -124,7 +126,8 @@ mod tests {
 
     /// A resolver on which names under `.dead` block until the sender is dropped, and the names it was queried for.
     fn resolver(max_lookups: usize) -> (Arc<Resolver>, mpsc::Sender<()>, mpsc::Receiver<String>) {
-        let ((release, blocked), (log, queries)) = (mpsc::channel(), mpsc::channel());
+        let (release, blocked) = mpsc::channel();
+        let (log, queries) = mpsc::channel();
         let blocked = Mutex::new(blocked);
         let query = move |host: &str| {
             let _ = log.send(host.to_owned());

@@ -102,7 +102,9 @@ impl Client<'_> {
         self.informational += 1;
         headers::strip(&mut headers);
         let mut head = Response::new(());
-        (*head.status_mut(), *head.version_mut(), *head.headers_mut()) = (status, Version::HTTP_2, headers);
+        *head.status_mut() = status;
+        *head.version_mut() = Version::HTTP_2;
+        *head.headers_mut() = headers;
         // Fails only on a reset stream, which the caller detects separately.
         let _ = self.respond.send_informational(head);
     }
@@ -142,7 +144,9 @@ pub(super) async fn forward_response(
     activity::mark_if_subscription(method, &parts.headers);
     let end = *method == Method::HEAD || pooled.is_end_stream();
     let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
-    let (mut sent, mut bytes, mut truncated) = (Ok(()), ByteCounts::default(), None);
+    let mut sent = Ok(());
+    let mut bytes = ByteCounts::default();
+    let mut truncated = None;
     if !end {
         let body = ResponseBody::new(pooled, ctx.tap(Direction::Down));
         sent = body.forward(Sender::new(stream, ctx.windows().clone())).await;

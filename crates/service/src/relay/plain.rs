@@ -27,7 +27,8 @@ pub async fn serve(
     ctx: impl RequestContext,
     pool: &Pool,
 ) -> Result<ResponseSummary, NoResponse> {
-    let (method, connection_auth) = (head.method.clone(), head.connection_auth);
+    let method = head.method.clone();
+    let connection_auth = head.connection_auth;
     let via_load_balancer = head.client.as_ref().is_some_and(ClientId::via_load_balancer);
     let response_timeout = head.response_timeout(ctx.timeout());
     let stalled = stream.stalled();

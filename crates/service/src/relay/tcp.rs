@@ -49,7 +49,8 @@ pub async fn copy(
     endpoint: &EndpointId,
     abort: impl Future<Output = ()>,
 ) -> ByteCounts {
-    let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
+    let up = AtomicU64::new(0);
+    let down = AtomicU64::new(0);
     let service_io = InspectReader::new(AbortOnDrop::new(service_io), |data| count(&down, data));
     let service_io = InspectWriter::new(service_io, |data| count(&up, data));
     let is_websocket = request.headers().contains_key(headers::UPGRADE);

@@ -57,7 +57,8 @@ pub async fn serve(
     if let Some(tap) = ctx.tap(Direction::Up) {
         tap.on_data(&body);
     }
-    let (method, requested) = (head.method.clone(), head.upgrade.clone());
+    let method = head.method.clone();
+    let requested = head.upgrade.clone();
     let response_timeout = head.response_timeout(ctx.timeout());
     let sending = (head, body.into());
     let (ResponseHead { mut parts, challenge }, mut pooled) =
@@ -72,7 +73,8 @@ pub async fn serve(
         return Ok(ResponseSummary { bytes: passed.bytes.map(counted), ..passed });
     }
     let first_byte_at = Some(Instant::now());
-    let (Some(requested), PooledConnection::Http1(conn)) = (requested, pooled) else {
+    let Some(requested) = requested else { return Err(AgentFailure::UnexpectedUpgrade.into()) };
+    let PooledConnection::Http1(conn) = pooled else {
         return Err(AgentFailure::UnexpectedUpgrade.into());
     };
     // A service may name the protocol differently than requested. The client decides whether to accept that.
@@ -90,7 +92,8 @@ pub async fn serve(
     let websocket = headers::has_token(&requested, "websocket");
     let client_io = TunnelStream::new(send, stream, unread);
     let gone = client_io.reset();
-    let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
+    let up = AtomicU64::new(0);
+    let down = AtomicU64::new(0);
     let client_io = InspectReader::new(client_io, observer(&up, ctx.tap(Direction::Up)));
     let service_io = InspectReader::new(service_io, observer(&down, ctx.tap(Direction::Down)));
     // Not a request failure: both peers have seen how the connection ended.

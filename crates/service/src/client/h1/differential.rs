@@ -83,7 +83,8 @@ fn exchange<T>(
         let informational = informational.lock().clone();
         read(informational, response).await
     });
-    let (mut connection, cx) = (connection.fuse(), &mut Context::from_waker(Waker::noop()));
+    let mut connection = connection.fuse();
+    let cx = &mut Context::from_waker(Waker::noop());
     loop {
         let _ = Pin::new(&mut connection).poll(cx);
         if let Poll::Ready(response) = reading.as_mut().poll(cx) {

@@ -72,7 +72,8 @@ impl H1Connection {
         body: Body,
         on_informational: OnInformational<'_>,
     ) -> impl Future<Output = Result<ResponseHead, ExchangeError>> {
-        let (mut unsent, mut parser) = (Some(body), HeadParser::default());
+        let mut unsent = Some(body);
+        let mut parser = HeadParser::default();
         poll_fn(move |cx| {
             if let Some(body) = unsent.take() {
                 // Costs no system call on a socket that has been silent since the last response.
@@ -112,7 +113,8 @@ impl H1Connection {
     /// Determines how the body ends (RFC 9112, section 6.3), and normalizes the head.
     fn begin_response(&mut self, head: ParsedHead, method: &Method) -> Result<ResponseHead, AgentFailure> {
         let ParsedHead { mut parts, kinds, coding, persistent, idle_timeout } = head;
-        (self.persistent, self.keep_alive) = (persistent, idle_timeout);
+        self.persistent = persistent;
+        self.keep_alive = idle_timeout;
         let challenge = auth_challenge(&parts);
         if parts.status == StatusCode::SWITCHING_PROTOCOLS {
             self.single_use = true;

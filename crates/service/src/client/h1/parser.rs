@@ -87,8 +87,11 @@ fn parse<'a>(
     parts.headers = HeaderMap::with_capacity(parsed.headers.len());
     // The values share one copy of the head. HPACK retains some, which must not pin a body's buffer.
     let shared = Bytes::copy_from_slice(&input[..length]);
-    let (mut kinds, mut coding) = (HeaderKinds::default(), Coding::Absent);
-    let (mut close, mut keep_alive, mut idle_timeout) = (false, false, None);
+    let mut kinds = HeaderKinds::default();
+    let mut coding = Coding::Absent;
+    let mut close = false;
+    let mut keep_alive = false;
+    let mut idle_timeout = None;
     for Header { name, value } in parsed.headers {
         // httparse has checked the characters, but not the length.
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| AgentFailure::ResponseHeaders)?;

@@ -45,7 +45,8 @@ pub(super) struct Transport {
 
 impl Transport {
     pub(super) fn new(io: BoxIo) -> Transport {
-        let (io, read) = (DeferredWriteError::new(io), BytesMut::new());
+        let io = DeferredWriteError::new(io);
+        let read = BytesMut::new();
         Transport { io, read, read_size: 0, ack_pending: false, buffer_capped: false, write_closed: false }
     }
 
@@ -170,7 +171,8 @@ mod tests {
     #[tokio::test]
     async fn only_a_partial_response_triggers_a_quick_ack() {
         let (near, mut service) = duplex(1 << 16);
-        let (mut near, cx) = (Transport::new(Box::new(near)), &mut Context::from_waker(Waker::noop()));
+        let mut near = Transport::new(Box::new(near));
+        let cx = &mut Context::from_waker(Waker::noop());
         service.write_all(b"a head").await.unwrap();
         fill(&mut near).await.unwrap();
         near.read.clear();

@@ -42,7 +42,8 @@ pub(super) struct RequestWriter {
 impl RequestWriter {
     /// `encoded` is the head of `request`.
     pub(super) fn new(encoded: Vec<u8>, request: &ServiceRequest, body: Body) -> RequestWriter {
-        let (framing, announced) = (request.framing, request.trailers.clone());
+        let framing = request.framing;
+        let announced = request.trailers.clone();
         RequestWriter {
             copied: encoded,
             body,
@@ -118,7 +119,8 @@ impl RequestWriter {
             b"\r\n"
         };
         if data.len() > MAX_COPIED_CHUNK {
-            (self.large, self.suffix) = (data, suffix);
+            self.large = data;
+            self.suffix = suffix;
         } else {
             self.copied.extend_from_slice(&data);
             self.copied.extend_from_slice(suffix);
@@ -161,7 +163,9 @@ impl RequestWriter {
         self.needs_flush = true;
         if !self.has_output() {
             // The client may pause for a long time.
-            (self.copied, self.written, self.large) = (Vec::new(), 0, Bytes::new());
+            self.copied = Vec::new();
+            self.written = 0;
+            self.large = Bytes::new();
         }
         Poll::Ready(())
     }

@@ -117,10 +117,13 @@ mod tests {
     #[test]
     fn lists_are_per_thread_and_share_one_limit() {
         let lists = IdleLists::new(2, 3);
-        let (first, second) = (0, 1);
+        let first = 0;
+        let second = 1;
         let on = |thread: usize, put: usize| {
             per_thread::set_index(thread);
-            (0..put).for_each(|_| lists.put((), None));
+            for _ in 0..put {
+                lists.put((), None);
+            }
             lists.take().is_some()
         };
         assert!(on(first, 1), "a thread gets its own connection back");

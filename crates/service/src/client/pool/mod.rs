@@ -165,11 +165,14 @@ impl Pool {
         loop {
             let result = conn.exchange((head, &self.authority), body, on_informational).await;
             self.record_idle_reuse(result.is_ok());
-            let next;
-            (body, next) = match result {
+            let mut next = None;
+            body = match result {
                 Ok(response) => return Ok((response, PooledConnection::Http1(conn))),
-                Err(ExchangeError::Unsent(body)) if head.is_retryable() => (body, self.idle.take()),
-                Err(error) => (retry_body(error, head)?, None),
+                Err(ExchangeError::Unsent(body)) if head.is_retryable() => {
+                    next = self.idle.take();
+                    body
+                }
+                Err(error) => retry_body(error, head)?,
             };
             let Some(next) = next else { break };
             conn = next;
@@ -220,7 +223,9 @@ impl Pool {
             if matches!(result, Err(ExchangeError::Http1Required(_))) {
                 // The service would reject later HTTP/2 requests too.
                 self.connector.require_http1();
-                self.multiplexed.iter().for_each(h2::Slot::clear);
+                for slot in &self.multiplexed {
+                    slot.clear();
+                }
             }
             body = match result {
                 Ok((response, stream)) => return Ok((response, PooledConnection::Http2(stream))),
