@@ -87,7 +87,8 @@ impl BodyFilter for Decoder {
             }
             *self.source.0.lock() = chunk;
         }
-        let (mut buffer, mut output) = (vec![0; MAX_CHUNK], Chunk::default());
+        let mut buffer = vec![0; MAX_CHUNK];
+        let mut output = Chunk::default();
         match self.reader.read(&mut buffer) {
             Ok(0) => output.end = self.source.0.lock().end.take(),
             Ok(read) => output.data = bytes::Bytes::copy_from_slice(&buffer[..read]),

@@ -18,9 +18,12 @@ const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, He
 
 /// Removes the digests from the trailers of a body that has changed.
 pub fn remove_trailing_digests(chunk: &mut Chunk) {
-    if let Some(end) = &mut chunk.end {
-        end.iter_mut().for_each(|trailers| DIGESTS.into_iter().for_each(|name| drop(trailers.remove(name))));
-        end.take_if(|trailers| trailers.is_empty());
+    let Some(Some(trailers)) = &mut chunk.end else { return };
+    for name in DIGESTS {
+        trailers.remove(name);
+    }
+    if trailers.is_empty() {
+        chunk.end = Some(None);
     }
 }
 
@@ -69,9 +72,12 @@ pub fn coding(headers: &HeaderMap) -> Option<String> {
 /// fail every `If-Match`.
 pub fn marked_tag(response: &HeaderMap, coding: &str) -> Option<HeaderValue> {
     let tag = response.get(header::ETAG)?.as_bytes();
+    if tag.starts_with(b"W/") {
+        return None;
+    }
     let (opaque, quote) = tag.split_at(tag.len() - usize::from(tag.ends_with(b"\"")));
     let marked = [opaque, MARK.as_bytes(), coding.as_bytes(), quote].concat();
-    HeaderValue::from_bytes(&marked).ok().filter(|_| !tag.starts_with(b"W/"))
+    HeaderValue::from_bytes(&marked).ok()
 }
 
 /// Undoes [`marked_tag`] in a request's conditions.

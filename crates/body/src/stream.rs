@@ -75,7 +75,7 @@ impl BodyStream {
 
     /// Appends to the input of the filter at this position, or after the last to what is ready.
     fn deliver(&mut self, at: usize, Chunk { data, end }: Chunk) {
-        let buffering = self.buffering.as_ref().filter(|_| at == self.filters.len());
+        let buffering = if at == self.filters.len() { self.buffering.as_ref() } else { None };
         let to = self.filters.get_mut(at).map_or(&mut self.ready, |(input, _)| input);
         self.work += data.len();
         if to.data.is_empty() {
@@ -83,15 +83,20 @@ impl BodyStream {
         } else if !data.is_empty() {
             // Does not copy an unshared buffer.
             let mut all = BytesMut::from(std::mem::take(&mut to.data));
-            if let Some(Buffering { max, .. }) = buffering.filter(|_| all.len() > RESERVE_AFTER) {
+            if let Some(Buffering { max, .. }) = buffering
+                && all.len() > RESERVE_AFTER
+            {
                 all.reserve((max + RESERVE_AFTER).saturating_sub(all.len()));
             }
             all.extend_from_slice(&data);
             to.data = all.freeze();
         }
-        buffering.inspect(|buffering| (buffering.on_growth)(to.data.len()));
+        if let Some(buffering) = buffering {
+            (buffering.on_growth)(to.data.len());
+        }
         if end.is_some() {
-            (to.end, self.is_closed) = (end, true);
+            to.end = end;
+            self.is_closed = true;
             self.filters.drain(..at);
         }
     }
@@ -101,7 +106,8 @@ impl BodyStream {
     fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<bool>, FilterError>> {
         for at in (0..self.filters.len()).rev() {
             let (input, filter) = &mut self.filters[at];
-            let (before, polled) = (input.data.len(), filter.poll(cx, input));
+            let before = input.data.len();
+            let polled = filter.poll(cx, input);
             self.work += before - input.data.len();
             if let Some(output) = ready!(polled)? {
                 let is_ready = at + 1 == self.filters.len() && !output.is_empty();

@@ -10,7 +10,9 @@ async fn filter(
     input: &[u8],
     size: usize,
 ) -> Result<Vec<Bytes>, FilterError> {
-    let (mut stream, mut chunks, mut output) = (BodyStream::default(), input.chunks(size), Vec::new());
+    let mut stream = BodyStream::default();
+    let mut chunks = input.chunks(size);
+    let mut output = Vec::new();
     stream.transform(filter);
     while !stream.is_complete() {
         match stream.run_filters().await? {
@@ -47,7 +49,8 @@ async fn every_coding_decodes_in_bounded_steps_and_detects_truncation() {
 
 #[test]
 fn a_large_buffer_stays_in_place() {
-    let (mut stream, chunk) = (BodyStream::default(), Bytes::from(vec![1; MAX_CHUNK]));
+    let mut stream = BodyStream::default();
+    let chunk = Bytes::from(vec![1; MAX_CHUNK]);
     stream.buffer(16 << 20, drop);
     let mut starts = Vec::new();
     for _ in 0..256 {
