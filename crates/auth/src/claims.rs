@@ -60,7 +60,8 @@ impl Default for Endpoints {
 
 impl Endpoints {
     fn listed(grants: Vec<EndpointGrant>) -> Endpoints {
-        let (mut names, mut prefixes) = (HashSet::with_capacity(grants.len()), Vec::new());
+        let mut names = HashSet::with_capacity(grants.len());
+        let mut prefixes = Vec::new();
         for grant in grants {
             if let EndpointGrant::Name(name) = grant {
                 names.insert(name);
@@ -139,7 +140,7 @@ impl Payload {
         };
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
         let has_id = all.get("jti").is_some_and(Value::is_string);
-        let fingerprint = token.filter(|_| !has_id).map(|token| fingerprint(token).into());
+        let fingerprint = if has_id { None } else { token.map(|token| fingerprint(token).into()) };
         let signed = Arc::new(Signed { endpoints, hosts, ports, all, fingerprint });
         Claims { signed, tenant, tenants, expires, key_hash: 0, key_set_id: 0, has_own_key: false }
     }

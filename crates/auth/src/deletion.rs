@@ -52,7 +52,9 @@ impl Revocation {
 
     /// The revision of the store from which a deletion or a replacement dates.
     pub(super) fn revision(&self) -> Option<u64> {
-        self.deleted_tenant().filter(|_| matches!(self.cause(), Cause::Deleted | Cause::Replaced))?;
+        if self.deleted_tenant().is_none() || !matches!(self.cause(), Cause::Deleted | Cause::Replaced) {
+            return None;
+        }
         self.value.rsplit('/').next()?.parse().ok()
     }
 
@@ -94,8 +96,11 @@ impl Revocation {
     /// If this deletion was undone over a successor, an entry for the tokens from then up to `now`. They are the restored
     /// tenant's, and must not serve the successor when that returns.
     pub fn since_undone(&self, now: u64) -> Option<Revocation> {
-        let (tenant, from) =
-            (self.deleted_tenant()?, self.lifted_at.filter(|_| self.is_undone() && !self.is_void())?);
+        let tenant = self.deleted_tenant()?;
+        let from = self.lifted_at?;
+        if !self.is_undone() || self.is_void() {
+            return None;
+        }
         let entry = Revocation {
             value: format!("{tenant}/interim/{from}"),
             revoked_at: from - 1,

@@ -97,7 +97,8 @@ mod tests {
     #[test]
     fn any_token() {
         // Make sure that a valid token is accepted; otherwise the fuzz target proves nothing.
-        let (header, payload) = (br#"{"alg":"HS256"}"#, br#"{"piko":{"endpoints":["a"]}}"#);
+        let header = br#"{"alg":"HS256"}"#;
+        let payload = br#"{"piko":{"endpoints":["a"]}}"#;
         let message = format!("{}.{}", super::encoded(header), super::encoded(payload));
         let key = jsonwebtoken::EncodingKey::from_secret(super::SECRET.as_bytes());
         let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, jsonwebtoken::Algorithm::HS256);

@@ -79,7 +79,8 @@ impl Guard {
         let mut guard = Guard::for_clients(auth, tenants)?;
         if !guard.tenants.is_empty() {
             guard.default_verifier = None;
-            (guard.scope.has_shared_key, guard.scope.tenants_only) = (false, true);
+            guard.scope.has_shared_key = false;
+            guard.scope.tenants_only = true;
         }
         Ok(guard)
     }
@@ -120,8 +121,9 @@ impl Guard {
     /// Replaces its new, empty key sets with matching ones from `known`, and adds the others to it, so that all
     /// tenants and ports with the same settings share one.
     pub fn reuse_key_sets(&mut self, known: &mut Vec<Arc<Jwks>>) {
-        let verifiers = self.default_verifier.iter_mut().chain(self.tenants.values_mut());
-        verifiers.for_each(|verifier| verifier.reuse_key_sets(known));
+        for verifier in self.default_verifier.iter_mut().chain(self.tenants.values_mut()) {
+            verifier.reuse_key_sets(known);
+        }
     }
 
     /// Makes the guard refuse the tokens in `revocations`, including those added later.

@@ -48,7 +48,8 @@ impl IdTokenVerifier {
         secret: Option<&str>,
     ) -> Result<IdTokenVerifier, KeySetError> {
         let keys = key_set.map(|text| key_set::parse(text, MIN_WEAK_RSA_BITS)).transpose()?;
-        let (issuer, audience) = (issuer.to_owned(), client_id.to_owned());
+        let issuer = issuer.to_owned();
+        let audience = client_id.to_owned();
         Ok(IdTokenVerifier {
             keys: keys.unwrap_or(Keys(Vec::new())),
             secret: secret.map(|secret| DecodingKey::from_secret(secret.as_bytes())),
@@ -109,7 +110,8 @@ impl IdTokenVerifier {
         let named = self.keys.find(kid.as_deref()).unwrap_or_default();
         let is_hmac = matches!(alg, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512);
         let public = named.iter().filter(|key| key.supports(alg)).map(|key| &*key.key);
-        let mut keys = public.chain(self.secret.iter().filter(|_| is_hmac));
+        let secret = if is_hmac { self.secret.as_ref() } else { None };
+        let mut keys = public.chain(secret);
         keys.find_map(|key| token.verify(alg, key).ok()).ok_or(IdTokenError::Signature)
     }
 }

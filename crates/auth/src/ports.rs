@@ -18,7 +18,8 @@ impl PortGrant {
             return Some(PortGrant::Auto);
         }
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let (first, last): (u16, u16) = (first.parse().ok()?, last.parse().ok()?);
+        let first: u16 = first.parse().ok()?;
+        let last: u16 = last.parse().ok()?;
         (first > 0 && first <= last).then_some(PortGrant::Range(first..=last))
     }
 }

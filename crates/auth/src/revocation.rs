@@ -79,13 +79,20 @@ impl Revocation {
 
     /// The tenant, if it was made by [`Revocation::of_deletion`] or [`Revocation::of_removal`].
     pub fn deleted_tenant(&self) -> Option<&TenantId> {
-        let (id, _) = self.value.split_once('/').filter(|_| self.kind == RevocationKind::Fingerprint)?;
+        if self.kind != RevocationKind::Fingerprint {
+            return None;
+        }
+        let (id, _) = self.value.split_once('/')?;
         self.tenant.as_ref().filter(|tenant| tenant.as_str() == id)
     }
 
     /// The issue times of the tokens that [`Revocation::undone_with_successor`] refuses.
     fn successor_times(&self) -> std::ops::Range<u64> {
-        self.revoked_at.saturating_add(1)..self.lifted_at.filter(|_| self.is_undone()).unwrap_or_default()
+        let end = match self.lifted_at {
+            Some(lifted_at) if self.is_undone() => lifted_at,
+            _ => 0,
+        };
+        self.revoked_at.saturating_add(1)..end
     }
 
     /// Whether it refuses no token any more.
@@ -278,7 +285,9 @@ impl RevocationList {
 impl FromIterator<Revocation> for RevocationList {
     fn from_iter<I: IntoIterator<Item = Revocation>>(entries: I) -> Self {
         let mut list = RevocationList::default();
-        entries.into_iter().for_each(|entry| list.insert(entry));
+        for entry in entries {
+            list.insert(entry);
+        }
         list
     }
 }

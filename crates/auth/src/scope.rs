@@ -51,7 +51,9 @@ impl AdminScope {
     /// If it has none.
     pub fn granted(claims: &Claims, admin: &Guard, others: &[&Guard]) -> Result<AdminScope, NotAdmin> {
         if !has_admin_claim(claims) {
-            admin.verifiers().try_for_each(|admin| check_use(claims, admin, others))?;
+            for verifier in admin.verifiers() {
+                check_use(claims, verifier, others)?;
+            }
         }
         AdminScope::of(claims.json()).ok_or(NotAdmin::UnknownScope)
     }

@@ -150,7 +150,8 @@ impl Signer {
 
     /// The required members of the public key, in the order of its thumbprint (RFC 7638, section 3.2).
     fn jwk(&self) -> Option<Value> {
-        let (public, text) = (self.public.as_ref()?, |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes));
+        let public = self.public.as_ref()?;
+        let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         Some(match self.algorithm {
             Algorithm::EdDSA => json!({ "crv": "Ed25519", "kty": "OKP", "x": text(public.as_bytes()) }),
             Algorithm::ES256 | Algorithm::ES384 => {

@@ -80,7 +80,8 @@ impl KeyScope {
             Some(id) => Some(id.to_str().ok().and_then(|id| id.parse().ok()).ok_or(Denied::UnknownTenant)?),
             None => None,
         };
-        let (is_named, tenant) = (named.is_some(), named.or_else(|| domain.cloned()));
+        let is_named = named.is_some();
+        let tenant = named.or_else(|| domain.cloned());
         let needs_token = self.needs_token(tenant.as_ref());
         // Without a token, the tenant header cannot be trusted.
         if !needs_token && (self.tenants_only || is_named) {

@@ -192,7 +192,8 @@ async fn token_is_scoped_to_its_tenant() {
 async fn agents_authenticate_with_tenant_keys() {
     let auth =
         |secret: &str| AuthConfig { hmac_secret_key: secret.to_owned().into(), ..AuthConfig::default() };
-    let (of_a, of_b) = (auth("the-secret-of-tenant-a-0000000000"), auth("the-secret-of-tenant-b-0000000000"));
+    let of_a = auth("the-secret-of-tenant-a-0000000000");
+    let of_b = auth("the-secret-of-tenant-b-0000000000");
     let guard = Guard::for_agents(&hmac(), [(tenant("a"), &of_a), (tenant("b"), &of_b)]).unwrap();
     let check = async |id: Option<&str>, auth: &AuthConfig, claims: Value| {
         let token = format!("Bearer {}", token(Algorithm::HS256, auth.hmac_secret_key.expose(), claims));

@@ -64,15 +64,16 @@ fn token(
 
 async fn compare(shapes: Vec<Shape>, steps: Vec<Step>) {
     let signers = [(); 3].map(|()| Signer::from_text(&new_pair("ES256").unwrap().private).unwrap());
-    let (file, mut now) = (tempfile::NamedTempFile::new().unwrap(), UNIX_EPOCH.elapsed().unwrap().as_secs());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut now = UNIX_EPOCH.elapsed().unwrap().as_secs();
     let tokens: Vec<_> =
         shapes.iter().enumerate().map(|(index, shape)| token(&signers, index, *shape, now)).collect();
     let jwks = JwksConfig { endpoint: format!("file://{}", file.path().display()), ..JwksConfig::default() };
     let port = AuthConfig { jwks, audience: "port".into(), ..AuthConfig::default() };
     // The tenant shares the port's key set, with other settings.
     let own = AuthConfig { audience: "tenant".into(), allow_all_endpoints: true, ..port.clone() };
-    let (verifier, revocations) =
-        (Verifier::new(&port).unwrap().unwrap(), Arc::<ArcSwap<RevocationList>>::default());
+    let verifier = Verifier::new(&port).unwrap().unwrap();
+    let revocations = Arc::<ArcSwap<RevocationList>>::default();
     let keys = verifier.key_set().unwrap();
     let new_guard = || {
         let mut guard = Guard::for_clients(&port, [("acme".parse().unwrap(), &own)]).unwrap();
@@ -85,11 +86,13 @@ async fn compare(shapes: Vec<Shape>, steps: Vec<Step>) {
         list.insert(Revocation { blocked_at: entry.names_holder().then_some(1), ..entry });
         revocations.store(Arc::new(list));
     };
-    let (guard, shown) = (new_guard(), |outcome: &dyn std::fmt::Debug| format!("{outcome:?}"));
+    let guard = new_guard();
+    let shown = |outcome: &dyn std::fmt::Debug| format!("{outcome:?}");
     for step in [Step::Publish([0, 1])].into_iter().chain(steps) {
         match step {
             Step::Request(index, tenant) => {
-                let (token, mut headers) = (&tokens[index], HeaderMap::new());
+                let token = &tokens[index];
+                let mut headers = HeaderMap::new();
                 headers.insert("authorization", format!("Bearer {token}").parse().unwrap());
                 if tenant > 0 {
                     headers.insert(piko_wire::TENANT_ID, TENANTS[tenant].parse().unwrap());
@@ -151,8 +154,10 @@ fn signed(secret: &str, claims: &Value) -> String {
 
 #[tokio::test]
 async fn only_valid_tokens_enter_the_cache() {
-    let (verifier, valid) = (hmac(), signed(SECRET, &json!({})));
-    let (first, second) = (verifier.verify(&valid).await.unwrap(), verifier.verify(&valid).await.unwrap());
+    let verifier = hmac();
+    let valid = signed(SECRET, &json!({}));
+    let first = verifier.verify(&valid).await.unwrap();
+    let second = verifier.verify(&valid).await.unwrap();
     assert!(std::ptr::eq(first.json(), second.json()), "parsed once");
     assert!(hmac().cache.get(&valid).is_none());
     for invalid in [signed(&SECRET.repeat(2), &json!({})), signed(SECRET, &json!({ "exp": 1 })), valid + "A"]
@@ -163,9 +168,13 @@ async fn only_valid_tokens_enter_the_cache() {
 
 #[tokio::test]
 async fn the_limit_counts_parsed_claims() {
-    let (verifier, token) = (hmac(), signed(SECRET, &json!({ "many": vec![0; 4000] })));
+    let verifier = hmac();
+    let token = signed(SECRET, &json!({ "many": vec![0; 4000] }));
     verifier.verify(&token).await.unwrap();
-    let (verified, cache) = (verifier.cache.get(&token).unwrap(), entries(MAX_BYTES));
-    (0..1000).for_each(|hash| cache.insert((0, hash), verified.clone()));
+    let verified = verifier.cache.get(&token).unwrap();
+    let cache = entries(MAX_BYTES);
+    for hash in 0..1000 {
+        cache.insert((0, hash), verified.clone());
+    }
     assert!((cache.len() * 4000 * size_of::<Value>()) as u64 <= MAX_BYTES);
 }

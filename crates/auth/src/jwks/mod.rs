@@ -164,7 +164,8 @@ impl Jwks {
                     }
                     let name = &self.name;
                     info!(source = name, keys, "fetched the key set of auth.jwks");
-                    (failed, warned) = (0, None);
+                    failed = 0;
+                    warned = None;
                     FetchState::Done
                 }
                 Err(error) => {

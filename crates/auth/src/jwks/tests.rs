@@ -23,7 +23,9 @@ fn jwk(name: &str, kid: &str, more: Value) -> Value {
     let all: Value = serde_json::from_str(include_str!("../testdata/keys.json")).unwrap();
     let mut key = all[name].clone();
     key["kid"] = kid.into();
-    more.as_object().unwrap().iter().for_each(|(name, value)| key[name] = value.clone());
+    for (name, value) in more.as_object().unwrap() {
+        key[name] = value.clone();
+    }
     key
 }
 
@@ -273,7 +275,8 @@ async fn fetches_respect_min_interval() {
     let mut fetches = set.fetches();
     fetches.borrow_and_update();
     let bogus = ec("made-up");
-    let (start, mut seen) = (tokio::time::Instant::now(), 0);
+    let start = tokio::time::Instant::now();
+    let mut seen = 0;
     for _ in 0..20 {
         let requests = (0..10).map(|_| published.verify(&bogus));
         let results = futures_util::future::join_all(requests).await;
