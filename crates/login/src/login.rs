@@ -98,7 +98,8 @@ impl Login {
     }
 
     pub(crate) fn seal(&self, mut session: Session, origin: &str) -> Result<SealedSession, LoginError> {
-        let (purpose, expires) = (Purpose::Session(origin), self.expiry(&session));
+        let purpose = Purpose::Session(origin);
+        let expires = self.expiry(&session);
         session.profile = session.profile.filtered(&*self.filter, &self.filter_id);
         let seal = |session: &Session| match self.sealer.seal(purpose, expires, session)? {
             sealed if sealed.len() <= PREFERRED_SESSION_LEN => Ok(sealed),

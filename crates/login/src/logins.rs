@@ -139,7 +139,9 @@ impl Logins {
     #[must_use]
     pub fn with_accepted_key(mut self, key: Option<[u8; 32]>) -> Logins {
         if let Some(key) = key.filter(|key| *key != self.key) {
-            self.logins.values_mut().for_each(|login| Arc::make_mut(login).accept_key(&key));
+            for login in self.logins.values_mut() {
+                Arc::make_mut(login).accept_key(&key);
+            }
         }
         self
     }
@@ -166,7 +168,8 @@ impl Logins {
         if request.overrides_endpoint() || request.is_cross_origin_websocket(&origin) {
             return Ok(Authentication::Anonymous);
         }
-        let (cookies, now) = (Cookies::of(request), now());
+        let cookies = Cookies::of(request);
+        let now = now();
         let entry = login.open(cookies, &origin, now);
         if let Some(entry) = &entry {
             // The slow paths are boxed to keep this future small.
@@ -264,7 +267,8 @@ impl Logins {
             return Err(LoginError::invalid("another site cannot log you out; enter this address yourself"));
         }
         let cookies = Cookies::of(request);
-        let (mut deletions, mut active) = (Vec::new(), None);
+        let mut deletions = Vec::new();
+        let mut active = None;
         for login in self.logins.values() {
             deletions.extend(cookies.set_session(&login.name, "", 0));
             active = active.or_else(|| login.open(cookies, origin, now()).map(|entry| (login, entry)));

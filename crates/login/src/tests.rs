@@ -128,7 +128,8 @@ fn large_sessions_are_split_and_bounded() {
         assert!(cookie.starts_with("__Host-") && cookie.ends_with("; HttpOnly; SameSite=Lax; Secure"));
         assert!(cookie.len() < 4096);
     }
-    let (login, sent) = (login(), headers(&[("cookie", cookie_header(&cookies).as_str())]));
+    let login = login();
+    let sent = headers(&[("cookie", cookie_header(&cookies).as_str())]);
     let cookies = Cookies::of(request(HOST, &sent));
     let entry = login.open(cookies, ORIGIN, now()).unwrap();
     assert_eq!(entry.session.profile.claims["groups"].as_str().unwrap().len(), 8000);
@@ -159,7 +160,8 @@ fn profiles_drop_unverified_emails_and_withdrawn_claims() {
 
 #[tokio::test]
 async fn a_session_works_only_on_its_own_host() {
-    let (logins, cookie) = (logins(config()), cookie_header(&set_cookies(session(json!({ "sub": "1" })))));
+    let logins = logins(config());
+    let cookie = cookie_header(&set_cookies(session(json!({ "sub": "1" }))));
     let cookie = ("cookie", cookie.as_str());
     let upgrade = ("upgrade", "websocket");
     for (host, sent, expected) in [
@@ -194,7 +196,8 @@ async fn a_shared_callback_serves_only_allowed_hosts() {
 
 #[tokio::test]
 async fn concurrent_and_late_requests_share_one_refresh() {
-    let (refreshes, calls) = (Refreshes::default(), Arc::new(AtomicUsize::new(0)));
+    let refreshes = Refreshes::default();
+    let calls = Arc::new(AtomicUsize::new(0));
     let join = |cookie: &str| {
         let calls = calls.clone();
         let refresh = async move {

@@ -8,7 +8,8 @@ use super::page::page;
 
 /// Combines the [redirects](crate::Authentication::Redirect) of several logins, by name, into a 401 that links to each.
 pub fn chooser(redirects: &[(String, Response<Bytes>)]) -> Response<Bytes> {
-    let (mut links, mut cookies) = (Vec::new(), Vec::new());
+    let mut links = Vec::new();
+    let mut cookies = Vec::new();
     for (name, redirect) in redirects {
         let url = redirect.headers().get(LOCATION).and_then(|url| url.to_str().ok()).unwrap_or_default();
         links.push((format!("Continue with {name}"), url));

@@ -90,7 +90,8 @@ impl<'a> Cookies<'a> {
     /// its own.
     pub(crate) fn set_flow(self, value: &str, max_age: u64) -> Vec<HeaderValue> {
         let own = format!("{FLOW}.{}", value.get(..FLOW_NAME_CHARS).unwrap_or_default());
-        let own = self.set(&own, value, max_age).filter(|_| self.flows().all(|known| known != value));
+        let is_new = self.flows().all(|known| known != value);
+        let own = if is_new { self.set(&own, value, max_age) } else { None };
         self.set(FLOW, value, max_age).into_iter().chain(own).collect()
     }
 

@@ -150,7 +150,10 @@ fn first_refresh(tokens: Tokens) -> Refresh {
     let expires = tokens.expires_in.map(|seconds| now().saturating_add(seconds));
     let renewal =
         tokens.refresh_token.zip(expires).map(|(refresh_token, expires)| Renewal { refresh_token, expires });
-    let validity = tokens.expires_in.filter(|_| renewal.is_some()).unwrap_or(VALIDITY).clamp(1, VALIDITY);
+    let validity = match tokens.expires_in {
+        Some(seconds) if renewal.is_some() => seconds.clamp(1, VALIDITY),
+        _ => VALIDITY,
+    };
     Refresh { renewal, ..Refresh::new(&tokens.access_token, validity) }
 }
 

@@ -100,7 +100,8 @@ impl Client {
     ) -> Result<Tokens, TokenError> {
         let mut head =
             Request::post(endpoint.url.as_str()).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        let (mut params, secret) = (params.to_vec(), self.secret.expose());
+        let mut params = params.to_vec();
+        let secret = self.secret.expose();
         if secret.is_empty() || endpoint.takes_secret_in_body {
             params.push(("client_id", &self.id));
             params.extend((!secret.is_empty()).then_some(("client_secret", secret)));

@@ -109,8 +109,8 @@ impl Oidc {
         let response = response
             .map_err(|outage| LoginError::unavailable(format!("UserInfo request failed: {outage}")))?;
         let status = response.status();
-        let Some(claims) = serde_json::from_slice(response.body()).ok().filter(|_| status.is_success())
-        else {
+        let claims = if status.is_success() { serde_json::from_slice(response.body()).ok() } else { None };
+        let Some(claims) = claims else {
             tracing::warn!(%status, "unusable UserInfo response; using only the ID token's claims");
             return Ok(None);
         };

@@ -28,7 +28,8 @@ impl Pauses {
     }
 
     pub(super) fn start(&self, subject: &str, pause: Duration) {
-        let (mut ends, now) = (self.0.lock(), Instant::now());
+        let mut ends = self.0.lock();
+        let now = Instant::now();
         ends.retain(|_, end| *end > now);
         if ends.len() < MAX_USERS {
             let end = ends.entry(subject.to_owned()).or_insert(now);

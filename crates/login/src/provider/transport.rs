@@ -62,7 +62,9 @@ impl Transport {
         }
         let response = self.client.send(head.header(ACCEPT, "application/json").body(body)?).await?;
         if let Some(pause) = requested_pause(&response) {
-            subject.into_iter().for_each(|subject| self.pauses.start(subject, pause));
+            if let Some(subject) = subject {
+                self.pauses.start(subject, pause);
+            }
             return Err(Outage::Throttled(pause));
         }
         match response.status() {
