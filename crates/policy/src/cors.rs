@@ -102,7 +102,9 @@ impl Cors {
             Some(_) => "origin",
             None => return,
         };
-        names.split(", ").for_each(|name| add_vary(response, name));
+        for name in names.split(", ") {
+            add_vary(response, name);
+        }
     }
 
     /// Whether a pattern other than a lone `*` matches the origin.

@@ -66,9 +66,10 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     ) -> Result<Option<ResolvedEndpoint>, Stop> {
         let head = &self.request.head;
         if self.set.has_logins && head.uri.path().starts_with(piko_login::PATH_PREFIX) {
-            let (Some(logins), None) = (&self.set.logins, self.assumed) else {
+            if self.assumed.is_some() {
                 return Err(Failure::LoginFailed.into());
-            };
+            }
+            let logins = self.set.logins.as_ref().ok_or(Failure::LoginFailed)?;
             let response = Box::pin(login::serve(logins, &self.request.for_auth(&head.headers))).await?;
             return Err(Stop::Respond(Box::new(response)));
         }
@@ -273,10 +274,9 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             effects.stripped.push_str(prefix);
             effects.restores_prefix |= !prefix.is_empty();
             for target in targets {
-                effects
-                    .selections
-                    .iter()
-                    .try_for_each(|made| made.check(&head.method, &target, &effects.stripped))?;
+                for selection in &effects.selections {
+                    selection.check(&head.method, &target, &effects.stripped)?;
+                }
             }
             set_target(head, rest.try_into().map_err(|_| Failure::BadRequest)?)?;
             let stripped = HeaderValue::try_from(&effects.stripped).map_err(|_| Failure::BadRequest)?;

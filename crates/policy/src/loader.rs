@@ -125,7 +125,9 @@ impl PolicyLoader {
     pub fn forget(&self, entry: &DynamicEntry) {
         let entry = &entry.0;
         let rules = entry.internal.iter().chain(entry.steps().flat_map(|step| step.counted_rules()));
-        rules.for_each(|rule| rule.forget(&self.decisions));
+        for rule in rules {
+            rule.forget(&self.decisions);
+        }
     }
 
     /// Compiles the policies for simulations. Opens no file, so secrets need not be present.

@@ -26,16 +26,20 @@ impl PolicySet {
     /// The protection of a listener by this node's policies, and the names of the guards. `is_public` is whether a
     /// public port or a TLS server name leads to it, whose clients need no token.
     pub fn protection(&self, route: &RouteKey, is_public: bool) -> (Protection, Vec<&'static str>) {
-        let (is_tcp, is_wildcard) = (route.protocol == Protocol::Tcp, route.endpoint.endpoint.is_wildcard());
+        let is_tcp = route.protocol == Protocol::Tcp;
+        let is_wildcard = route.endpoint.endpoint.is_wildcard();
         let unless = |is_waived: bool| if is_waived { Protection::Partial } else { Protection::Protected };
-        let (mut found, mut guards) = (Protection::Open, Vec::new());
-        let (mut skips_token, mut has_public_route) = (is_tcp && is_public, false);
+        let mut found = Protection::Open;
+        let mut guards = Vec::new();
+        let mut skips_token = is_tcp && is_public;
+        let mut has_public_route = false;
         for matched in self.policy(&route.endpoint).entries {
             let entry = matched.entry;
             let opens = entry.has_public_route && !is_tcp;
             has_public_route |= opens;
             if entry.internal.is_some() {
-                (found, skips_token) = (found.max(Protection::Internal), true);
+                found = found.max(Protection::Internal);
+                skips_token = true;
             }
             for step in entry.steps() {
                 skips_token |= step.authenticates();

@@ -147,8 +147,10 @@ impl Simulation<'_> {
             return Err(format!("via: {via:?} is not one of {}", METHODS.join(", ")));
         }
         let mut head = head(request)?;
-        let in_path =
-            request.path.as_deref().filter(|_| head.method == http::Method::GET).and_then(tcp_endpoint);
+        let in_path = match &request.path {
+            Some(path) if head.method == http::Method::GET => tcp_endpoint(path),
+            _ => None,
+        };
         let mut addr = None;
         let in_path = in_path.map(|target| match parse_tcp_target(target) {
             Ok((name, named @ Some(_))) => {
@@ -160,12 +162,13 @@ impl Simulation<'_> {
         if let Some(text) = &request.destination {
             addr = Some(text.parse().map_err(|e| format!("the destination {text:?} {e}"))?);
         }
-        let (is_tcp, endpoint) = (request.tcp || in_path.is_some() || addr.is_some(), in_path.or(endpoint));
+        let is_tcp = request.tcp || in_path.is_some() || addr.is_some();
+        let endpoint = in_path.or(endpoint);
         // TLS for such a name never reaches HTTP.
-        let server_name = endpoint.filter(|_| is_tcp).or(request.host.as_deref());
+        let server_name = if is_tcp && endpoint.is_some() { endpoint } else { request.host.as_deref() };
         let public = port.or_else(|| self.hosts.tls_endpoint(server_name?));
         let host = if public.is_some() { server_name } else { request.host.as_deref() };
-        let (tenant, name) = split_tenant(endpoint.filter(|_| public.is_none()))?;
+        let (tenant, name) = if public.is_some() { (None, None) } else { split_tenant(endpoint)? };
         let id = name.and_then(|name| parse_name(name).ok());
         let selector = match (public, &id) {
             (Some(key), _) => Selector::Public(key),
@@ -193,7 +196,8 @@ impl Simulation<'_> {
             .as_ref()
             .or(unbound.as_ref())
             .map_or((&resolution.tenant, None), |(token, found)| (&token.admitted.tenant, found.clone()));
-        let (selection, tenant) = (resolution.describe(&self.set.domains), asked.clone());
+        let selection = resolution.describe(&self.set.domains);
+        let tenant = asked.clone();
         let protocol = if is_tcp || public.is_some() { Protocol::Tcp } else { Protocol::Http };
         // A simulation stops before the plugins.
         let sites =
@@ -204,7 +208,9 @@ impl Simulation<'_> {
         let addr = addr.or(resolution.port);
         edit_headers(&mut head, |map| {
             map.remove(headers::DESTINATION);
-            addr.iter().for_each(|addr| addr.write(map));
+            if let Some(addr) = &addr {
+                addr.write(map);
+            }
         });
         let mut client = ClientAddress::new(request.client_ip);
         if let Some(page) = foreign_page {
@@ -228,7 +234,8 @@ impl Simulation<'_> {
         let via = state.via().to_vec();
         let plugin_methods = std::mem::take(&mut state.effects.alternatives);
         let verdict = verdict(&result, &head, state);
-        let (takes_token, destination) = (public.is_none(), result.ok());
+        let takes_token = public.is_none();
+        let destination = result.ok();
         Ok(Simulated {
             selection,
             tenant,
@@ -309,8 +316,8 @@ fn verdict(result: &Result<ResolvedEndpoint, Stop>, head: &RequestHeader, mut st
             verdict.path = Some(head.uri.to_string());
         }
         Err(Stop::Fail(failure)) => {
-            (verdict.status, verdict.code) =
-                (Some(failure.reply().status.as_u16()), Some(failure.reply().code));
+            verdict.status = Some(failure.reply().status.as_u16());
+            verdict.code = Some(failure.reply().code);
             if matches!(failure, Failure::Denied(_) | Failure::NotPermitted) {
                 verdict.rule = Some("proxy.auth".into());
             }
@@ -326,10 +333,12 @@ fn verdict(result: &Result<ResolvedEndpoint, Stop>, head: &RequestHeader, mut st
 }
 
 fn head(request: &SimulatedRequest) -> Result<RequestHeader, String> {
-    let (method, path) = (request.method.as_deref().unwrap_or("GET"), request.path.as_deref().unwrap_or("/"));
-    let head =
-        RequestHeader::build_no_case(method, path.as_bytes(), None).ok().filter(|_| path.starts_with('/'));
-    let mut head = head.ok_or_else(|| format!("{method:?} {path:?} is not a valid method and path"))?;
+    let method = request.method.as_deref().unwrap_or("GET");
+    let path = request.path.as_deref().unwrap_or("/");
+    let mut head = match RequestHeader::build_no_case(method, path.as_bytes(), None) {
+        Ok(head) if path.starts_with('/') => head,
+        _ => return Err(format!("{method:?} {path:?} is not a valid method and path")),
+    };
     for (name, value) in &request.headers {
         head.append_header(name.clone(), value.as_bytes())
             .map_err(|_| format!("header {name:?} is not valid"))?;

@@ -124,7 +124,9 @@ impl PolicyState {
     /// The filters for one body, if it has any.
     pub fn body_filters(&self, body: Body) -> Option<Box<BodyStream>> {
         let mut chain = BodyStream::default();
-        self.steps().for_each(|(step, visit)| step.add_body_filters(visit, body, &mut chain));
+        for (step, visit) in self.steps() {
+            step.add_body_filters(visit, body, &mut chain);
+        }
         chain.has_filters().then(|| Box::new(chain))
     }
 
@@ -178,7 +180,9 @@ impl PolicyState {
             }
         }
         let (mut parts, ()) = http::Response::new(()).into_parts();
-        (parts.status, parts.version, parts.headers) = (response.status, response.version, headers);
+        parts.status = response.status;
+        parts.version = response.version;
+        parts.headers = headers;
         *response = parts.into();
     }
 
@@ -192,11 +196,19 @@ impl PolicyState {
         response: &mut ResponseHeader,
     ) -> pingora_error::Result<()> {
         let Effects { cors, error_headers, response_headers, .. } = &self.effects;
-        cors.iter().for_each(|cors| cors.apply(request, response));
-        self.steps().for_each(|(step, _)| step.edit_response(response));
+        if let Some(cors) = cors {
+            cors.apply(request, response);
+        }
+        for (step, _) in self.steps() {
+            step.edit_response(response);
+        }
         // After the edits, which must not let a cache mix up origins.
-        cors.iter().for_each(|cors| cors.vary(request, response));
-        error_headers.iter().for_each(|(name, _)| drop(response.remove_header(name)));
+        if let Some(cors) = cors {
+            cors.vary(request, response);
+        }
+        for (name, _) in error_headers {
+            response.remove_header(name);
+        }
         for (name, value) in error_headers.iter().chain(response_headers) {
             response.append_header(name, value)?;
         }

@@ -52,7 +52,7 @@ impl Selection {
         path::strip_prefix(target, stripped).ok_or(Failure::AccessDenied)?;
         let path = [stripped.get(self.offset..).ok_or(Failure::AccessDenied)?, target].concat();
         let parsed = RequestPath::parse(&path).ok_or(Failure::AmbiguousPath)?;
-        [Matching::Loose, Matching::Exact].into_iter().try_for_each(|matching| {
+        for matching in [Matching::Loose, Matching::Exact] {
             let other = self.routes.iter().find(|route| {
                 let pattern = &route.pattern;
                 let is_ambiguous =
@@ -61,7 +61,8 @@ impl Selection {
                     && (pattern.matches(&path, &parsed.segments, matching)
                         || is_ambiguous && matches!(matching, Matching::Loose))
             });
-            check_route(self.found.as_ref(), other)
-        })
+            check_route(self.found.as_ref(), other)?;
+        }
+        Ok(())
     }
 }

@@ -124,7 +124,8 @@ impl Identity {
 
     /// The whole groups that fit in the header, and whether any was left out.
     fn joined_groups(&self) -> (String, bool) {
-        let (mut joined, mut is_truncated) = (String::new(), false);
+        let mut joined = String::new();
+        let mut is_truncated = false;
         for group in &self.groups {
             // A comma in a group's name would let it pose as two groups.
             let group = group.replace('%', "%25").replace(',', "%2C");

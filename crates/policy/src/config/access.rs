@@ -98,7 +98,9 @@ impl Default for AccessConfig {
 
 impl AccessConfig {
     pub(super) fn validate(&self, key: &str, providers: &AuthProviders<'_>) -> Result<(), Invalid> {
-        self.allow_ips.iter().try_for_each(|ips| check_allowed(ips, &format!("{key}.allow_ips")))?;
+        if let Some(ips) = &self.allow_ips {
+            check_allowed(ips, &format!("{key}.allow_ips"))?;
+        }
         Networks::parse(&self.deny_ips).map_err(|e| Invalid::new(format!("{key}.deny_ips"), e))?;
         if let Some(items) = &self.allow_destinations {
             let key = format!("{key}.allow_destinations");
@@ -111,8 +113,10 @@ impl AccessConfig {
         if self.any_of.as_ref().is_some_and(Vec::is_empty) {
             return Err(Invalid::new(format!("{key}.any_of"), "is empty; add a method, or remove the key"));
         }
-        let mut methods = self.any_of.iter().flatten().enumerate();
-        methods.try_for_each(|(i, method)| method.validate(&format!("{key}.any_of[{i}]"), providers))
+        for (i, method) in self.any_of.iter().flatten().enumerate() {
+            method.validate(&format!("{key}.any_of[{i}]"), providers)?;
+        }
+        Ok(())
     }
 }
 
@@ -181,8 +185,11 @@ impl LoginRuleConfig {
             ));
         };
         for (claim, values) in &self.claims {
-            let checked = values.iter().try_for_each(|value| login.check_rule(claim, &value.pattern()));
-            checked.map_err(|message| Invalid::new(format!("{key}.claims.{claim}"), message))?;
+            for value in values {
+                login
+                    .check_rule(claim, &value.pattern())
+                    .map_err(|message| Invalid::new(format!("{key}.claims.{claim}"), message))?;
+            }
         }
         check_claims(&self.claims, key)
     }

@@ -39,9 +39,12 @@ impl BasicAuthConfig {
         let realm = &self.realm;
         let is_plain = realm.bytes().all(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte));
         let challenge = HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""));
-        challenge.ok().filter(|_| is_plain).ok_or_else(|| {
-            format!("{realm:?} is not a valid realm; use printable ASCII without quotes or backslashes")
-        })
+        match challenge {
+            Ok(challenge) if is_plain => Ok(challenge),
+            _ => Err(format!(
+                "{realm:?} is not a valid realm; use printable ASCII without quotes or backslashes"
+            )),
+        }
     }
 }
 
@@ -192,8 +195,10 @@ fn parse_url(text: &str) -> Result<Uri, &'static str> {
 }
 
 fn parse_path(text: &str) -> Result<Uri, String> {
-    let path = text.parse::<PathAndQuery>().ok().filter(|_| text.starts_with('/'));
-    path.map(Uri::from).ok_or_else(|| format!("{text:?} is not a valid path; write it like /oauth2/auth"))
+    match text.parse::<PathAndQuery>() {
+        Ok(path) if text.starts_with('/') => Ok(Uri::from(path)),
+        _ => Err(format!("{text:?} is not a valid path; write it like /oauth2/auth")),
+    }
 }
 
 fn parse_endpoint(text: &str) -> Result<EndpointKey, String> {

@@ -50,10 +50,12 @@ impl CorsConfig {
             return Err(Invalid::new(format!("{key}.origins"), message));
         }
         let check_each = |field: &str, items: &[String], check: fn(&str) -> Result<(), String>| {
-            items.iter().enumerate().try_for_each(|(index, item)| {
-                check(item)
-                    .map_err(|why| Invalid::new(format!("{key}.{field}[{index}]"), format!("{item:?} {why}")))
-            })
+            for (index, item) in items.iter().enumerate() {
+                if let Err(why) = check(item) {
+                    return Err(Invalid::new(format!("{key}.{field}[{index}]"), format!("{item:?} {why}")));
+                }
+            }
+            Ok(())
         };
         check_each("origins", &self.origins, check_origin)?;
         check_each("methods", &self.methods, check_method)?;

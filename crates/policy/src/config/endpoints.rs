@@ -91,22 +91,32 @@ impl EndpointConfig {
 
     fn validate(&self, key: &str, providers: &AuthProviders<'_>, underscores: bool) -> Result<(), Invalid> {
         let key = |name: &str| format!("{key}.{name}");
-        self.affinity
-            .iter()
-            .try_for_each(|affinity| affinity.checked(&key("affinity"), underscores).map(drop))?;
-        self.access.iter().try_for_each(|access| access.validate(&key("access"), providers))?;
-        self.routes
-            .iter()
-            .enumerate()
-            .try_for_each(|(i, route)| route.validate(&key(&format!("routes[{i}]"))))?;
+        if let Some(affinity) = &self.affinity {
+            affinity.checked(&key("affinity"), underscores)?;
+        }
+        if let Some(access) = &self.access {
+            access.validate(&key("access"), providers)?;
+        }
+        for (i, route) in self.routes.iter().enumerate() {
+            route.validate(&key(&format!("routes[{i}]")))?;
+        }
         route_graph::check_reachable(&self.routes, &key("routes"))?;
-        self.rate_limit.iter().try_for_each(|limit| limit.validate(&key("rate_limit")))?;
+        if let Some(limit) = &self.rate_limit {
+            limit.validate(&key("rate_limit"))?;
+        }
         if self.bandwidth.is_some_and(|bandwidth| bandwidth.0 < 1 << 10) {
             return Err(Invalid::new(key("bandwidth"), "must be at least 1KiB; remove the key for no limit"));
         }
-        self.compress.iter().try_for_each(|compress| compress.validate(&key("compress")))?;
-        self.cors.iter().try_for_each(|cors| cors.validate(&key("cors")))?;
-        self.headers.iter().try_for_each(|headers| headers.validate(&key("headers")))
+        if let Some(compress) = &self.compress {
+            compress.validate(&key("compress"))?;
+        }
+        if let Some(cors) = &self.cors {
+            cors.validate(&key("cors"))?;
+        }
+        if let Some(headers) = &self.headers {
+            headers.validate(&key("headers"))?;
+        }
+        Ok(())
     }
 }
 

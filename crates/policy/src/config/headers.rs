@@ -58,8 +58,10 @@ impl HeaderEditsConfig {
                 }
             }
         }
-        let mut removed = self.remove.iter().enumerate();
-        removed.try_for_each(|(index, name)| check_name(&format!("{key}.remove[{index}]"), name))
+        for (index, name) in self.remove.iter().enumerate() {
+            check_name(&format!("{key}.remove[{index}]"), name)?;
+        }
+        Ok(())
     }
 }
 

@@ -122,7 +122,9 @@ fn find_loop<'c>(
     pattern: &str,
     first: &'c RouteConfig,
 ) -> Option<Vec<(String, &'c str)>> {
-    let (mut route, mut path, methods) = (first, first.split_path().0, first.pattern().methods);
+    let mut route = first;
+    let mut path = first.split_path().0;
+    let methods = first.pattern().methods;
     let mut visited = vec![(pattern.to_owned(), path)];
     loop {
         let from = &visited.last()?.0;
@@ -149,9 +151,9 @@ fn find_loop<'c>(
 
 /// Puts a route's target in the tenant of the entry `from`, unless it names one.
 pub fn qualify(target: &str, from: &str) -> String {
-    match from.split_once('/').filter(|_| !target.contains('/')) {
-        Some((tenant, _)) => format!("{tenant}/{target}"),
-        None => target.to_owned(),
+    match from.split_once('/') {
+        Some((tenant, _)) if !target.contains('/') => format!("{tenant}/{target}"),
+        _ => target.to_owned(),
     }
 }
 

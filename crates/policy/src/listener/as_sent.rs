@@ -33,7 +33,8 @@ fn login_headers() -> impl Iterator<Item = HeaderName> {
 
 fn login_head(head: &request::Parts) -> request::Parts {
     let (mut copy, ()) = Request::new(()).into_parts();
-    (copy.method, copy.uri) = (head.method.clone(), head.uri.clone());
+    copy.method = head.method.clone();
+    copy.uri = head.uri.clone();
     for name in login_headers() {
         copy.headers.extend(head.headers.get_all(&name).iter().map(|value| (name.clone(), value.clone())));
     }

@@ -34,7 +34,8 @@ impl ClaimRules {
 
     /// The rules with the accepted values of all `configs`.
     pub(crate) fn union<'c>(configs: impl IntoIterator<Item = &'c ClaimsConfig>) -> ClaimRules {
-        let (mut rules, mut seen) = (BTreeMap::<&str, Vec<WildMatch>>::new(), HashSet::new());
+        let mut rules = BTreeMap::<&str, Vec<WildMatch>>::new();
+        let mut seen = HashSet::new();
         for (name, values) in configs.into_iter().flatten() {
             let patterns = values.iter().map(ClaimValue::pattern);
             let patterns =
@@ -121,7 +122,11 @@ impl fmt::Display for ClaimRules {
 
 /// The value of a claim. An unverified email address is no email address.
 pub(crate) fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
-    lookup(claims, name).filter(|_| name != "email" || !piko_login::has_unverified_email(claims))
+    let value = lookup(claims, name)?;
+    if name == "email" && piko_login::has_unverified_email(claims) {
+        return None;
+    }
+    Some(value)
 }
 
 /// A claim by its name, or else by a dotted path such as `realm_access.roles`.

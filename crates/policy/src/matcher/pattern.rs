@@ -30,7 +30,8 @@ impl<T> PatternMap<T> {
             entries.partition(|(pattern, _)| pattern.contains(WILDCARDS));
         // The pattern with more literal characters is the more specific.
         globs.sort_by_cached_key(|(pattern, _)| (pattern.replace(WILDCARDS, "").len(), *pattern));
-        let (mut prefixes, mut suffixes) = (Index::default(), Index::default());
+        let mut prefixes = Index::default();
+        let mut suffixes = Index::default();
         for (at, (pattern, _)) in globs.iter().enumerate() {
             let prefix = pattern.split(WILDCARDS).next().unwrap_or_default();
             let suffix = pattern.rsplit(WILDCARDS).next().unwrap_or_default();

@@ -79,16 +79,18 @@ impl ResolvedEndpoint {
 
     /// The equivalent check for plugins, which see only one name: whether `host` is consistent with this endpoint.
     pub fn fits_host(&self, host: &str) -> bool {
-        let wildcard = self.wildcard.as_ref().filter(|_| !self.by_host);
-        !wildcard.is_some_and(|wildcard| names_another(host, wildcard, &self.endpoint.endpoint))
+        match &self.wildcard {
+            Some(wildcard) if !self.by_host => !names_another(host, wildcard, &self.endpoint.endpoint),
+            _ => true,
+        }
     }
 }
 
 /// Whether any part of `host` names an endpoint under `wildcard` other than `own`. `own` must be lowercase to match: a
 /// plugin that guards `a.s3` would not run for `A.s3`, which the service treats as the same name.
 fn names_another(host: &str, wildcard: &EndpointId, own: &EndpointId) -> bool {
-    let (host, below) =
-        (host.to_ascii_lowercase(), wildcard.as_str().trim_start_matches('*').to_ascii_lowercase());
+    let host = host.to_ascii_lowercase();
+    let below = wildcard.as_str().trim_start_matches('*').to_ascii_lowercase();
     host.match_indices(&below).any(|(at, _)| {
         let (name, rest) = host.split_at(at + below.len());
         let ends = rest.is_empty() || rest.starts_with(['.', ':']);
@@ -244,7 +246,9 @@ mod tests {
     fn resolve_among(registered: &[&str], requested: RequestedName<'_>) -> Result<(String, String), Failure> {
         let names = Names::default();
         let keys: Vec<EndpointKey> = registered.iter().map(|name| name.parse().unwrap()).collect();
-        keys.iter().for_each(|key| names.learn(key));
+        for key in &keys {
+            names.learn(key);
+        }
         let liveness = |key: &EndpointKey| if keys.contains(key) { Liveness::Live } else { Liveness::Absent };
         let found = resolve(&names, &liveness, &None, &requested)?;
         Ok((found.endpoint.to_string(), found.listener().to_string()))

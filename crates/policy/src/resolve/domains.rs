@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn tenant_domain_selects_tenant() {
-        let (acme, shop) = (["acme.example.com".to_owned()], [".Shop.acme.example.com".to_owned()]);
+        let acme = ["acme.example.com".to_owned()];
+        let shop = [".Shop.acme.example.com".to_owned()];
         let tenants = || [("acme".parse().unwrap(), &acme[..]), ("shop".parse().unwrap(), &shop[..])];
         let domains = Domains::new(&["example.com".to_owned()], tenants());
         let find = |host: &'static str| {

@@ -87,7 +87,7 @@ pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestH
         name,
         Ok(RequestedName::Subdomain(_) | RequestedName::Host(_)) | Err(Failure::MissingEndpoint)
     );
-    let owner = owner.filter(|_| is_by_host);
+    let owner = if is_by_host { owner } else { None };
     let name = owner.map_or(name, |key| Ok(RequestedName::Exact(key.endpoint.clone())));
     let (name, port) = match name {
         Ok(name) if domains.port_hosts => match domains::split_port(name) {

@@ -59,7 +59,9 @@ impl Holdings {
 impl<'a> FromIterator<&'a Tenant> for Holdings {
     fn from_iter<I: IntoIterator<Item = &'a Tenant>>(units: I) -> Holdings {
         let mut holdings = Holdings::default();
-        units.into_iter().for_each(|tenant| holdings.add(tenant, 1));
+        for tenant in units {
+            holdings.add(tenant, 1);
+        }
         holdings
     }
 }

@@ -96,7 +96,8 @@ impl ConcurrencyLimit {
             return None;
         }
         state.last_id += 1;
-        let (id, (sender, grant)) = (state.last_id, oneshot::channel());
+        let id = state.last_id;
+        let (sender, grant) = oneshot::channel();
         state.waiters.push(tenant.unwrap_or(&None), Waiter { id, tenant: tenant.cloned(), grant: sender });
         Some(Waiting { limit: self, id, tenant, grant })
     }
@@ -182,7 +183,8 @@ mod tests {
         for seed in 0..100 {
             let mut rng = StdRng::seed_from_u64(seed);
             let limit = ConcurrencyLimit::new(rng.random_range(2..20), rng.random_range(0..5));
-            let (mut waiting, mut permits) = (Vec::new(), Vec::new());
+            let mut waiting = Vec::new();
+            let mut permits = Vec::new();
             for _ in 0..300 {
                 match rng.random_range(0..7) {
                     0..3 => waiting.push(Box::pin(limit.clone().acquire(Some(&busy)))),

@@ -90,7 +90,10 @@ impl PolicyStep for AnyOf {
     fn guards(&self) -> Vec<&'static str> {
         let methods = || self.methods.iter().map(|(_, method)| method);
         let admits_all = methods().any(|method| matches!(method, Method::Ips(ips) if ips.is_universal()));
-        methods().filter(|_| self.enforce && !admits_all).map(Method::name).collect()
+        if !self.enforce || admits_all {
+            return Vec::new();
+        }
+        methods().map(Method::name).collect()
     }
 
     fn authenticates(&self) -> bool {
@@ -162,8 +165,10 @@ impl AnyOf {
         if needs_token {
             return Err(Failure::NotPermitted.into());
         }
-        let challenges = denial.challenges.drain(..).filter(|_| self.enforce);
-        cx.effects.error_headers.extend(challenges.map(|value| (http::header::WWW_AUTHENTICATE, value)));
+        if self.enforce {
+            let challenges = denial.challenges.drain(..);
+            cx.effects.error_headers.extend(challenges.map(|value| (http::header::WWW_AUTHENTICATE, value)));
+        }
         cx.effects.response_headers.append(&mut denial.response_headers);
         cx.effects.distrust = denial.distrust;
         cx.violate(&self.rule, self.enforce, denial.into_stop())

@@ -75,7 +75,8 @@ impl MatchRoutes {
             }
         }
         if !targets.is_empty() {
-            let (routes, offset) = (self.untaken(visit).cloned().collect(), cx.effects.stripped.len());
+            let routes = self.untaken(visit).cloned().collect();
+            let offset = cx.effects.stripped.len();
             cx.effects.selections.push(Selection { routes, found: found.cloned(), offset });
         }
         Ok(found)
@@ -92,7 +93,7 @@ impl MatchRoutes {
     fn find(&self, cx: &Context<'_>, visit: &Visit, path: &str) -> Result<Option<&Arc<Route>>, Failure> {
         let head = &cx.request.head;
         let announced =
-            head.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| cx.follows_preflight);
+            if cx.follows_preflight { head.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD) } else { None };
         let announced = announced.and_then(|method| Method::from_bytes(method.as_bytes()).ok());
         let method = announced.as_ref().unwrap_or(&head.method);
         let parsed = RequestPath::parse(path).ok_or(Failure::AmbiguousPath)?;
@@ -100,7 +101,8 @@ impl MatchRoutes {
             route.pattern.matches(path, &parsed.segments, matching)
                 && route.pattern.matches_method(method, matching)
         };
-        let (mut found, mut missed) = (None, Vec::new());
+        let mut found = None;
+        let mut missed = Vec::new();
         for route in self.untaken(visit) {
             let pattern = &route.pattern;
             if parsed.is_ambiguous_for(&pattern.segments, pattern.trailing_slash.is_some())

@@ -9,8 +9,8 @@ use crate::{Body, Failure};
 async fn a_body_passes_the_size_limit_and_then_the_pacer() {
     let mut live = Live::get("/", &[]);
     Fixture::new("a: {max_body: 3KiB, bandwidth: 1KiB}").evaluate(&mut live, "a").await.unwrap();
-    let (mut chain, body) =
-        (live.state.body_filters(Body::Request).unwrap(), Bytes::from_iter((0..3072).map(|i| i as u8)));
+    let mut chain = live.state.body_filters(Body::Request).unwrap();
+    let body = Bytes::from_iter((0..3072).map(|i| i as u8));
     chain.push(body.clone());
     let mut parts = Vec::new();
     while chain.run_filters().await.unwrap() {

@@ -132,7 +132,8 @@ async fn a_dry_run_leaves_the_authorization_header_alone() {
 async fn header_edits_do_not_remove_vary_origin() {
     let fixture =
         Fixture::new("a: {cors: {origins: ['https://a']}, headers: {response: {set: {vary: accept}}}}");
-    let (mut live, mut response) = (Live::get("/", &[]), ResponseHeader::build(200, None).unwrap());
+    let mut live = Live::get("/", &[]);
+    let mut response = ResponseHeader::build(200, None).unwrap();
     fixture.evaluate(&mut live, "a").await.unwrap();
     live.state.edit_response(&live.head.headers, &mut response).unwrap();
     assert_eq!(response.headers.get_all("vary").iter().collect::<Vec<_>>(), ["accept", "origin"]);

@@ -136,8 +136,8 @@ impl Fixture {
     /// Evaluates a live request: from the client, or after a plugin if it has been evaluated before.
     async fn evaluate(&self, live: &mut Live, endpoint: &str) -> Result<(), u16> {
         let token = Token { admitted: piko_auth::AdmittedRequest::anonymous(None), status: Ok(()) };
-        let (destination, is_new) =
-            (ResolvedEndpoint::exact(endpoint.parse().unwrap()), live.state.checked.is_none());
+        let destination = ResolvedEndpoint::exact(endpoint.parse().unwrap());
+        let is_new = live.state.checked.is_none();
         let mut request = PolicyRequest {
             head: &mut live.head,
             host: "app.example.com",
@@ -164,7 +164,9 @@ impl Fixture {
 impl Live {
     fn get(path: &str, headers: &[(&'static str, &str)]) -> Live {
         let mut head = RequestHeader::build_no_case("GET", path.as_bytes(), None).unwrap();
-        headers.iter().for_each(|(name, value)| head.insert_header(*name, *value).unwrap());
+        for (name, value) in headers {
+            head.insert_header(*name, *value).unwrap();
+        }
         Live { head, state: PolicyState::default(), edits: HeaderLog::default() }
     }
 

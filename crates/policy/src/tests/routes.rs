@@ -84,7 +84,8 @@ fn a_preflight_follows_routes_to_a_cors_policy_and_nowhere_else() {
 #[tokio::test]
 async fn a_stripped_prefix_is_restored_except_in_login_cookies() {
     let fixture = Fixture::new("a: {routes: [{path: /app, strip_prefix: true}]}");
-    let (mut live, mut response) = (Live::get("/app/", &[]), ResponseHeader::build(302, None).unwrap());
+    let mut live = Live::get("/app/", &[]);
+    let mut response = ResponseHeader::build(302, None).unwrap();
     fixture.evaluate(&mut live, "a").await.unwrap();
     for (name, value) in
         [("location", "/login"), ("set-cookie", "piko_login.a.0=1; Path=/"), ("set-cookie", "id=1; Path=/")]

@@ -51,7 +51,10 @@ fn check_bcrypt(text: &str) -> Result<(), String> {
         let (cost, rest) = text.split_once('$')?;
         let (salt, digest) = rest.split_at_checked(BCRYPT_SALT_LEN)?;
         let decoded_len = |part: &str| bcrypt::BASE_64.decode(part).ok().map(|bytes| bytes.len());
-        cost.parse::<u32>().ok().filter(|_| decoded_len(salt) == Some(16) && decoded_len(digest) == Some(23))
+        if decoded_len(salt) != Some(16) || decoded_len(digest) != Some(23) {
+            return None;
+        }
+        cost.parse::<u32>().ok()
     };
     match cost() {
         Some(cost) if BCRYPT_COSTS.contains(&cost) => Ok(()),
@@ -68,7 +71,10 @@ fn check_argon2(text: &str) -> Result<(), String> {
         Algorithm::try_from(hash.algorithm).ok()?;
         hash.version.map(Version::try_from).transpose().ok()?;
         let salt_len = hash.salt?.decode_b64(&mut [0; 64]).ok()?.len();
-        Params::try_from(&hash).ok().filter(|_| hash.hash.is_some() && salt_len >= argon2::MIN_SALT_LEN)
+        if hash.hash.is_none() || salt_len < argon2::MIN_SALT_LEN {
+            return None;
+        }
+        Params::try_from(&hash).ok()
     };
     let params = params().ok_or("the Argon2 hash is malformed")?;
     if params.m_cost() > MAX_ARGON2_MEMORY_KIB || params.t_cost() > MAX_ARGON2_ITERATIONS {
@@ -83,7 +89,8 @@ fn check_argon2(text: &str) -> Result<(), String> {
 pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Hash>, String> {
     let mut users = BTreeMap::new();
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
-        let (number, line) = (index + 1, line.trim());
+        let number = index + 1;
+        let line = line.trim();
         if line.is_empty() || line.starts_with('#') {
             continue;
         }

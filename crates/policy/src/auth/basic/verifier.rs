@@ -93,12 +93,14 @@ impl Verifier {
     ) -> Result<bool, Overloaded> {
         let _file_permit = self.permits.acquire().await.map_err(|_| Overloaded)?;
         let permit = PROCESS_PERMITS.acquire().await.map_err(|_| Overloaded)?;
-        let (verifier, password, decoy) = (self.clone(), password.to_vec(), self.decoy(user));
+        let verifier = self.clone();
+        let password = password.to_vec();
+        let decoy = self.decoy(user);
         let task = tokio::task::spawn_blocking(move || {
             // Held here, because hashing continues if the request is canceled.
             let _permit = permit;
             let matches = verifier.users[index.unwrap_or(decoy)].1.verify(&password);
-            let accepted = index.filter(|_| matches);
+            let accepted = if matches { index } else { None };
             verifier.state.lock().record(digest, accepted);
             accepted.is_some()
         });

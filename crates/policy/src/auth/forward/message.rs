@@ -53,7 +53,8 @@ pub(super) fn request(
         fields.insert(headers::REAL_IP, client);
     }
     let mut request = Request::new(Bytes::new());
-    (*request.uri_mut(), *request.headers_mut()) = (settings.uri.clone(), fields);
+    *request.uri_mut() = settings.uri.clone();
+    *request.headers_mut() = fields;
     Some(request)
 }
 
@@ -112,7 +113,8 @@ pub(super) fn denial(response: Response<Bytes>) -> Response<Bytes> {
     headers::strip(&mut head.headers);
     remove_if(&mut head.headers, |name| name.as_str().starts_with("x-piko-"));
     let mut denial = Response::new(body);
-    (*denial.status_mut(), *denial.headers_mut()) = (head.status, head.headers);
+    *denial.status_mut() = head.status;
+    *denial.headers_mut() = head.headers;
     denial
 }
 

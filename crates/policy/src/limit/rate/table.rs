@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn a_million_keys_neither_grow_the_table_nor_reset_a_limited_client() {
         let table = Table::new();
-        let (client, minute) = (u64::MAX, quota(60 * SECOND, 1));
+        let client = u64::MAX;
+        let minute = quota(60 * SECOND, 1);
         assert!(table.acquire(client, minute, || 0).is_ok());
         assert!(table.acquire(client, minute, || 0).is_err());
         // These are newer than the client's entry, and expire later.
