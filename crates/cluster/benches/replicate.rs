@@ -41,7 +41,8 @@ fn table() -> Vec<Message> {
 
 /// A node that knows the owner but not its table.
 fn follower() -> (Replicator, SocketAddr) {
-    let (mut follower, owner) = (node("follower"), SocketAddr::from(([10, 0, 0, 1], 1)));
+    let mut follower = node("follower");
+    let owner = SocketAddr::from(([10, 0, 0, 1], 1));
     follower.handle_event(Event::Up(owner, identity("owner")), Duration::ZERO);
     (follower, owner)
 }
@@ -71,7 +72,8 @@ fn replicate(criterion: &mut Criterion) {
     });
     let (mut follower, owner) = follower();
     apply(&mut follower, owner, table);
-    let (present, gone) = (route(ENDPOINTS / 2), route(ENDPOINTS));
+    let present = route(ENDPOINTS / 2);
+    let gone = route(ENDPOINTS);
     assert!(follower.state().remote(&present).is_some() && follower.state().remote(&gone).is_none());
     criterion.bench_function("an endpoint of another node", |bench| {
         bench.iter(|| follower.state().remote(black_box(&present)))

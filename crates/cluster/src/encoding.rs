@@ -155,7 +155,8 @@ mod tests {
             let changes = routes.map(|route| Change { route: route.parse().unwrap(), listed }).into();
             Message::Delta { owner: "node".parse().unwrap(), epoch: 1, base: 0, changes }
         };
-        let (tcp, mixed) = (delta(["tcp:a", "tcp:b"]), delta(["tcp:a", "udp:b"]));
+        let tcp = delta(["tcp:a", "tcp:b"]);
+        let mixed = delta(["tcp:a", "udp:b"]);
         assert_eq!(encode(&mixed), [encode(&tcp), vec![0, 0, 0, 0, 0, 0, 0, 1]].concat());
         assert_eq!(decode(&encode(&mixed)), Some(mixed));
     }

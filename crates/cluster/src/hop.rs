@@ -34,7 +34,8 @@ mod tests {
         let mut hop = Hop::Through("far".parse().unwrap());
         let mut links = 1;
         while let Some((_, next)) = hop.next() {
-            (hop, links) = (next, links + 1);
+            hop = next;
+            links += 1;
         }
         assert_eq!(links, 2);
         assert_eq!(Hop::Last.next(), None);

@@ -53,7 +53,8 @@ impl Local {
         self.upstreams -= u64::from(before.map_or(0, Listing::distinct));
         self.record(Change { route: route.clone(), listed });
         // Release 0.3.0 has one entry for TCP and UDP, which this change would remove or mark as failing.
-        if let Some(route) = route.sibling().filter(|_| listed.good() == 0)
+        if let Some(route) = route.sibling()
+            && listed.good() == 0
             && let Some(&listed) = self.endpoints.get(&route)
         {
             self.record(Change { route, listed });
@@ -103,7 +104,8 @@ mod tests {
 
     #[test]
     fn removing_udp_keeps_tcp_listed_for_earlier_releases() {
-        let (mut local, listed) = (Local::default(), Listing { upstreams: 1, ..Listing::default() });
+        let mut local = Local::default();
+        let listed = Listing { upstreams: 1, ..Listing::default() };
         let [tcp, udp] = ["tcp:dns", "udp:dns"].map(|route| route.parse::<RouteId>().unwrap());
         local.set(&tcp, listed);
         local.set(&udp, listed);

@@ -156,7 +156,8 @@ impl Member {
 
     /// Records that memberlist reported it up.
     pub(crate) fn up(&mut self) {
-        (self.member, self.silent) = (true, 0);
+        self.member = true;
+        self.silent = 0;
     }
 
     /// Records a healthy link to it.
@@ -169,7 +170,8 @@ impl Member {
         if seq <= self.seq {
             return false;
         }
-        (self.seq, self.silent) = (seq, 0);
+        self.seq = seq;
+        self.silent = 0;
         self.bye = self.bye.filter(|bye| seq <= *bye);
         true
     }
@@ -188,7 +190,9 @@ impl Member {
         if seq <= self.links_seq {
             return None;
         }
-        (self.links_seq, self.links_age, self.silent) = (seq, 0, 0);
+        self.links_seq = seq;
+        self.links_age = 0;
+        self.silent = 0;
         let links = to.into_iter().collect();
         let changed = self.links != links;
         self.links = links;
@@ -197,7 +201,10 @@ impl Member {
 
     /// Takes its table. If the node comes back, the table is pulled in full.
     pub(crate) fn clear(&mut self) -> Replica {
-        (self.version, self.synced, self.capped, self.loading) = (0, false, false, None);
+        self.version = 0;
+        self.synced = false;
+        self.capped = false;
+        self.loading = None;
         self.pending.clear();
         self.links.clear();
         std::mem::take(&mut self.endpoints)
@@ -224,7 +231,8 @@ impl Member {
 
     /// The cause of the next changes to its table. `local_epoch` is this node's epoch.
     pub(crate) fn table_change(&self, local_epoch: u64) -> Cause {
-        let (epoch, version) = (self.identity.epoch, self.version.wrapping_add(1));
+        let epoch = self.identity.epoch;
+        let version = self.version.wrapping_add(1);
         Cause { epoch, version, step: 1, is_baseline: !self.synced && epoch < local_epoch }
     }
 

@@ -222,7 +222,8 @@ pub(crate) fn deltas(
         // Always take at least one change, however large, to guarantee progress.
         let n = fits.count().max(1);
         let (now, later) = rest.split_at(n);
-        let (owner, epoch) = (identity.id.clone(), identity.epoch);
+        let owner = identity.id.clone();
+        let epoch = identity.epoch;
         messages.push(Message::Delta { owner, epoch, base, changes: now.to_vec() });
         base += n as u64;
         rest = later;
@@ -234,7 +235,8 @@ pub(crate) fn deltas(
 /// can distinguish an empty response from a closed connection.
 pub(crate) fn missed(identity: &Identity, mut base: u64, changes: &[Change]) -> Vec<Message> {
     let message = |base, changes: &[Change]| {
-        let (owner, epoch) = (identity.id.clone(), identity.epoch);
+        let owner = identity.id.clone();
+        let epoch = identity.epoch;
         Message::Missed { owner, epoch, base, changes: changes.to_vec() }
     };
     if changes.is_empty() {
@@ -250,6 +252,7 @@ pub(crate) fn missed(identity: &Identity, mut base: u64, changes: &[Change]) -> 
 
 /// Builds a links message with at most [`MAX_LINKS`] entries.
 pub(crate) fn links(identity: &Identity, seq: u64, to: impl Iterator<Item = Link>) -> Message {
-    let (owner, epoch) = (identity.id.clone(), identity.epoch);
+    let owner = identity.id.clone();
+    let epoch = identity.epoch;
     Message::Links { owner, epoch, seq, to: to.take(MAX_LINKS).collect() }
 }

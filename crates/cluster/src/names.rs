@@ -117,7 +117,8 @@ impl Inner {
         }
         self.tenants.retain(|_, names| !names.is_empty());
         let left = || self.tenants.values().flat_map(HashMap::values).flatten();
-        (self.total, self.gone) = (left().count(), 0);
+        self.total = left().count();
+        self.gone = 0;
         self.wildcards = left().filter(|name| name.id.is_wildcard()).count();
     }
 }

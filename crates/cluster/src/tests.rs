@@ -141,7 +141,8 @@ fn deltas(owner: &Node) -> Vec<Message> {
 
 /// Builds a heartbeat without flushing pending changes.
 fn heartbeat(owner: &Node) -> Message {
-    let (identity, version) = (owner.identity(), owner.query(|r| r.state().local.version()));
+    let identity = owner.identity();
+    let version = owner.query(|r| r.state().local.version());
     Message::Heartbeat { identity, version, seq: owner.step(|r, _| r.next_seq()).0 }
 }
 
@@ -188,7 +189,8 @@ fn status(follower: &Node, id: &str) -> Option<Status> {
 fn tables_converge_despite_network_faults() {
     for seed in 0..200 {
         let mut rng = StdRng::seed_from_u64(seed);
-        let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+        let owner = new(identity("owner", 1));
+        let follower = new(identity("follower", 1));
         follower.member_up(addr(1), owner.identity());
         let mut network = Vec::new();
         for _ in 0..rng.random_range(1..60) {
@@ -230,7 +232,8 @@ fn tables_converge_despite_network_faults() {
 
 #[test]
 fn only_active_nodes_are_routed_to() {
-    let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+    let owner = new(identity("owner", 1));
+    let follower = new(identity("follower", 1));
     assert!(follower.remote(&route("a")).is_none());
     assert!(follower.member_up(addr(1), owner.identity()));
     set(&owner, "a", 2);
@@ -263,13 +266,17 @@ fn restarted_node_replaces_its_old_state() {
     follower.member_up(addr(1), old.identity());
     set(&old, "a", 1);
     let late = deltas(&old);
-    late.iter().cloned().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    for delta in late.iter().cloned() {
+        let _ = follower.apply(addr(1), delta);
+    }
     assert!(follower.remote(&route("a")).is_some());
 
     let new = new(identity("node-b", 2));
     assert!(follower.member_up(addr(1), new.identity()), "its table is pulled");
     assert!(follower.remote(&route("a")).is_none(), "the new process has not listed it");
-    late.into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    for delta in late {
+        let _ = follower.apply(addr(1), delta);
+    }
     assert!(follower.remote(&route("a")).is_none());
     assert!(!follower.member_up(addr(1), old.identity()), "a delayed event from an earlier epoch");
     assert_eq!(status(&follower, "node-a"), None);
@@ -293,7 +300,8 @@ fn peers_cannot_modify_the_local_table() {
 
 #[test]
 fn burst_longer_than_the_log_triggers_snapshot() {
-    let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+    let owner = new(identity("owner", 1));
+    let follower = new(identity("follower", 1));
     follower.member_up(addr(1), owner.identity());
     for n in 0..70_000 {
         set(&owner, &format!("e{}", n % 70_000), 1);
@@ -323,7 +331,8 @@ fn malformed_and_foreign_messages_are_ignored() {
 
 /// A pair whose follower has the owner among memberlist's members.
 fn pair() -> (Node, Node) {
-    let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+    let owner = new(identity("owner", 1));
+    let follower = new(identity("follower", 1));
     assert!(follower.member_up(addr(1), owner.identity()));
     (owner, follower)
 }
@@ -356,12 +365,14 @@ fn messages_from_non_members_are_ignored() {
 fn replayed_heartbeats_and_goodbyes_are_ignored() {
     let (owner, follower) = pair();
     follower.step(|r, _| r.pulled(addr(1), 1));
-    let (first, second) = (heartbeat(&owner), heartbeat(&owner));
+    let first = heartbeat(&owner);
+    let second = heartbeat(&owner);
     assert_eq!(follower.apply(addr(1), second.clone()), Ok(Reaction::Nothing));
     for old in [second, first] {
         assert_eq!(follower.apply(addr(1), old), Err(IgnoreReason::Old));
     }
-    let (before, goodbye) = (heartbeat(&owner), bye(&owner));
+    let before = heartbeat(&owner);
+    let goodbye = bye(&owner);
     assert!(follower.apply(addr(1), goodbye.clone()).is_ok());
     assert_eq!(status(&follower, "owner"), Some(Status::Left));
     // A delayed heartbeat from before the goodbye does not revoke it.
@@ -393,7 +404,9 @@ fn later_heartbeats_revoke_a_goodbye() {
             beats += 1;
             assert!(beats <= 10, "still inactive after {beats} heartbeats");
             if follower.apply(addr(1), heartbeat(&owner)) == Ok(Reaction::Pull) {
-                pulled(&owner, &follower, addr(1)).into_iter().for_each(|m| drop(follower.apply(addr(1), m)));
+                for message in pulled(&owner, &follower, addr(1)) {
+                    let _ = follower.apply(addr(1), message);
+                }
             }
         }
         assert_eq!(
@@ -408,7 +421,9 @@ fn later_heartbeats_revoke_a_goodbye() {
 fn a_member_that_falls_silent_is_not_routed_to() {
     let (owner, follower) = pair();
     set(&owner, "a", 1);
-    deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    for delta in deltas(&owner) {
+        let _ = follower.apply(addr(1), delta);
+    }
     for _ in 0..4 {
         follower.tick(addr(1));
     }
@@ -448,7 +463,9 @@ fn nodes_and_their_endpoints_are_capped() {
     set(&owner, "e0", 0);
     set(&owner, "e1", 7);
     set(&owner, "e9", 1);
-    deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    for delta in deltas(&owner) {
+        let _ = follower.apply(addr(1), delta);
+    }
     let expected = [("e1", 7), ("e2", 1), ("e9", 1)].map(|(name, n)| (name.to_owned(), n));
     assert_eq!(seen(&follower, "owner"), BTreeMap::from(expected));
     let endpoints = (0..1000)
@@ -475,8 +492,14 @@ fn endpoints_dropped_at_the_cap_return_once_there_is_room() {
             _ => None,
         })
     };
-    let apply = |messages: Vec<Message>| messages.into_iter().for_each(|m| drop(follower.apply(addr(1), m)));
-    (0..4).for_each(|n| set(&owner, &format!("e{n}"), 1));
+    let apply = |messages: Vec<Message>| {
+        for message in messages {
+            let _ = follower.apply(addr(1), message);
+        }
+    };
+    for n in 0..4 {
+        set(&owner, &format!("e{n}"), 1);
+    }
     apply(deltas(&owner));
     assert!(pull().is_none(), "a full table is not fetched again");
 
@@ -489,14 +512,17 @@ fn endpoints_dropped_at_the_cap_return_once_there_is_room() {
 
 #[test]
 fn nodes_agree_on_transitions() {
-    let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+    let owner = new(identity("owner", 1));
+    let follower = new(identity("follower", 1));
     follower.member_up(addr(1), owner.identity());
     let take = |node: &Node| node.0.borrow_mut().0.take_transitions();
     assert!(take(&owner).is_empty() && take(&follower).is_empty());
     set(&owner, "one", 1);
     set(&owner, "one", 2);
     set(&owner, "two", 1);
-    deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    for delta in deltas(&owner) {
+        let _ = follower.apply(addr(1), delta);
+    }
     let online = take(&owner);
     assert_eq!(online.len(), 2);
     assert_eq!(take(&follower), online);
@@ -509,17 +535,22 @@ fn nodes_agree_on_transitions() {
 /// Distinguishes an unknown endpoint from one that was lost, locally or remotely.
 #[test]
 fn lost_endpoints_are_timestamped() {
-    let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+    let owner = new(identity("owner", 1));
+    let follower = new(identity("follower", 1));
     follower.member_up(addr(1), owner.identity());
     let gone = |node: &Node, name: &str| node.query(|r| r.state().gone_since(&name.parse().unwrap()));
     set(&owner, "one", 1);
     set(&owner, "two", 1);
-    deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    for delta in deltas(&owner) {
+        let _ = follower.apply(addr(1), delta);
+    }
     assert_eq!((gone(&owner, "one"), gone(&follower, "one")), (None, None), "still listed");
     set(&owner, "one", 0);
     let lost = gone(&owner, "one").unwrap();
     assert_eq!(lost, owner.0.borrow().1, "the time of removal");
-    deltas(&owner).into_iter().for_each(|delta| drop(follower.apply(addr(1), delta)));
+    for delta in deltas(&owner) {
+        let _ = follower.apply(addr(1), delta);
+    }
     assert_eq!(gone(&follower, "one"), Some(follower.0.borrow().1));
     assert_eq!(gone(&follower, "two"), None);
     follower.apply(addr(1), bye(&owner)).unwrap();
@@ -530,7 +561,8 @@ fn lost_endpoints_are_timestamped() {
 /// Replaces a name in an encoded message, bypassing validation. postcard writes a string's length, then its bytes.
 fn renamed(written: &[u8], from: &str, to: &str) -> Vec<u8> {
     let text = |name: &str| [&[u8::try_from(name.len()).unwrap()], name.as_bytes()].concat();
-    let (from, to) = (text(from), text(to));
+    let from = text(from);
+    let to = text(to);
     let at = written.windows(from.len()).position(|part| part == from).unwrap();
     [&written[..at], &to, &written[at + from.len()..]].concat()
 }
@@ -563,7 +595,8 @@ fn ids_and_addresses_are_validated_on_decode() {
 
 #[test]
 fn the_same_name_in_two_tenants_or_by_two_protocols_is_two_routes() {
-    let (owner, follower) = (new(identity("owner", 1)), new(identity("follower", 1)));
+    let owner = new(identity("owner", 1));
+    let follower = new(identity("follower", 1));
     follower.member_up(addr(1), owner.identity());
     for (text, upstreams) in [("shop", 1), ("acme/shop", 2), ("tcp:acme/shop", 3), ("other/shop-2", 4)] {
         set(&owner, text, upstreams);
@@ -607,7 +640,9 @@ const FAR: Link = (SocketAddr::new(IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)), 1), 1
 
 /// Three nodes. `near` has the other two as members.
 fn three() -> (Node, Node, Node) {
-    let (near, far, third) = (new(identity("near", 1)), new(identity("far", 1)), new(identity("third", 1)));
+    let near = new(identity("near", 1));
+    let far = new(identity("far", 1));
+    let third = new(identity("third", 1));
     near.member_up(addr(1), far.identity());
     near.member_up(addr(2), third.identity());
     third.member_up(addr(1), far.identity());
@@ -618,7 +653,9 @@ fn three() -> (Node, Node, Node) {
 fn silent_node_stays_active_while_a_live_peer_links_to_it() {
     let (near, far, third) = three();
     set(&far, "a", 1);
-    deltas(&far).into_iter().for_each(|delta| drop(near.apply(addr(1), delta)));
+    for delta in deltas(&far) {
+        let _ = near.apply(addr(1), delta);
+    }
     third.set_link(FAR, true);
     let second = |third_speaks: bool| {
         if third_speaks {
@@ -628,13 +665,17 @@ fn silent_node_stays_active_while_a_live_peer_links_to_it() {
         }
         near.tick(addr(2));
     };
-    (0..20).for_each(|_| second(true));
+    for _ in 0..20 {
+        second(true);
+    }
     assert_eq!(status(&near, "far"), Some(Status::Active));
     let relays = |node: &RemoteRoute| near.query(|r| r.state().linked_to(&node.node));
     let route_to_far = near.remote(&route("a")).unwrap()[0].clone();
     assert_eq!(relays(&route_to_far).iter().map(|node| node.id.as_str()).collect::<Vec<_>>(), ["third"]);
     // The third node's reported links expire.
-    (0..3).for_each(|_| second(false));
+    for _ in 0..3 {
+        second(false);
+    }
     assert_eq!((status(&near, "third"), status(&near, "far")), (Some(Status::Active), Some(Status::Active)));
     second(false);
     assert_eq!(
@@ -646,7 +687,9 @@ fn silent_node_stays_active_while_a_live_peer_links_to_it() {
     near.set_link(FAR, true);
     assert_eq!(status(&near, "far"), Some(Status::Active));
     near.set_link(FAR, false);
-    (0..3).for_each(|_| second(false));
+    for _ in 0..3 {
+        second(false);
+    }
     assert_eq!(status(&near, "far"), Some(Status::Unreachable));
     // Its endpoints are unreachable rather than unknown.
     let out = |text| near.query(|r| r.state().is_unreachable(&route(text)));
@@ -670,14 +713,22 @@ fn healthy_link_keeps_node_active_and_carries_updates() {
     let second = || {
         near.tick(addr(2));
         if near.query(|r| r.needs_sync(FAR)).is_some() {
-            news(&far, &near, FAR).into_iter().for_each(|message| drop(near.apply(addr(1), message)));
+            for message in news(&far, &near, FAR) {
+                let _ = near.apply(addr(1), message);
+            }
         }
     };
-    (0..3).for_each(|_| second());
+    for _ in 0..3 {
+        second();
+    }
     assert_eq!(near.remote(&route("a")).unwrap().len(), 1, "a listen whose packet was lost");
-    (0..20).for_each(|_| second());
+    for _ in 0..20 {
+        second();
+    }
     set(&far, "a", 0);
-    (0..3).for_each(|_| second());
+    for _ in 0..3 {
+        second();
+    }
     assert!(near.remote(&route("a")).is_none(), "an unlisten whose packet was lost");
     assert_eq!(status(&near, "far"), Some(Status::Active));
     // It still receives heartbeats, and memberlist keeps trying to rejoin it.
@@ -801,7 +852,9 @@ fn first_table_requires_a_completed_pull() {
     );
     let response = pulled(&owner, &follower, addr(1));
     assert_eq!(response.len(), 1, "an empty table still produces a response");
-    response.into_iter().for_each(|message| drop(follower.apply(addr(1), message)));
+    for message in response {
+        let _ = follower.apply(addr(1), message);
+    }
     follower.step(|r, _| r.pulled(addr(1), 0));
     assert!(!has(), "wrong epoch");
     follower.step(|r, _| r.pulled(addr(1), 1));

@@ -106,7 +106,8 @@ fn unreachable_node_loses_and_regains_its_routes() {
 #[test]
 fn table_is_freed_after_a_goodbye_or_restart() {
     for start in [Follower::loading, Follower::loaded] {
-        let (mut left, mut restarted) = (start(), start());
+        let mut left = start();
+        let mut restarted = start();
         left.receive(bye());
         restarted.call(|r, now| r.handle_event(Event::Up(OWNER, identity("owner", 2)), now));
         for mut follower in [left, restarted] {

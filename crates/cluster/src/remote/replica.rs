@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn entries_share_their_tenant_id() {
-        let (id, gossip_addr) = ("node".parse().unwrap(), "10.0.0.1:1".parse().unwrap());
+        let id = "node".parse().unwrap();
+        let gossip_addr = "10.0.0.1:1".parse().unwrap();
         let node = Arc::new(RemoteNode { id, epoch: 1, gossip_addr, peer_addr: String::new() });
         let mut replica = Replica::default();
         for route in ["acme/b", "acme/c", "acme/a", "acme/b", "other/a"] {

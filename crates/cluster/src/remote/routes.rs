@@ -55,7 +55,8 @@ impl Routes {
     /// Sets or removes the route's entry for the node at `addr`.
     pub(crate) fn set(&mut self, route: &RouteId, addr: SocketAddr, entry: Option<Entry>) {
         let hasher = &self.hasher;
-        let (hash, rehash) = (hasher.hash_one(route), |slot: &Slot| hasher.hash_one(slot.route()));
+        let hash = hasher.hash_one(route);
+        let rehash = |slot: &Slot| hasher.hash_one(slot.route());
         let shard = &mut self.shards[shard_of(hash)];
         let Ok(mut found) = shard.find_entry(hash, |slot| slot.route() == route) else {
             if let Some(entry) = entry {
@@ -115,7 +116,8 @@ mod tests {
 
     /// Lists the route on the node with this port. No upstreams removes it.
     fn set(routes: &mut Routes, route: &str, port: u16, upstreams: u32) {
-        let (id, gossip_addr) = ("node".parse().unwrap(), SocketAddr::from(([10, 0, 0, 1], port)));
+        let id = "node".parse().unwrap();
+        let gossip_addr = SocketAddr::from(([10, 0, 0, 1], port));
         let node = Arc::new(RemoteNode { id, epoch: 1, gossip_addr, peer_addr: String::new() });
         let route: RouteId = route.parse().unwrap();
         let entry = Entry::new(route.clone(), node, Listing { upstreams, ..Listing::default() });
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn changed_listing_keeps_its_position_and_load() {
-        let (mut routes, route) = (Routes::new(), "a".parse::<RouteId>().unwrap());
+        let mut routes = Routes::new();
+        let route = "a".parse::<RouteId>().unwrap();
         for port in [2, 3, 1] {
             set(&mut routes, "a", port, 1);
         }
@@ -140,9 +143,13 @@ mod tests {
     fn index_is_small_and_releases_its_memory() {
         assert!(size_of::<Slot>() <= 16, "{} bytes", size_of::<Slot>());
         let mut routes = Routes::new();
-        (0..20_000).for_each(|n| set(&mut routes, &format!("e{n}"), 1, 1));
+        for n in 0..20_000 {
+            set(&mut routes, &format!("e{n}"), 1, 1);
+        }
         assert!(routes.shards.iter().all(|shard| shard.len() < 2_000), "a resize must stay short");
-        (0..20_000).for_each(|n| set(&mut routes, &format!("e{n}"), 1, 0));
+        for n in 0..20_000 {
+            set(&mut routes, &format!("e{n}"), 1, 0);
+        }
         assert!(routes.shards.iter().all(|shard| shard.capacity() == 0));
     }
 }

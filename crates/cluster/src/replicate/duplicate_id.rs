@@ -38,7 +38,10 @@ impl DuplicateIds {
     /// A duplicate to report now, if any.
     pub(super) fn due(&mut self, now: Time) -> Option<SocketAddr> {
         let confirmed = |since: &Time| now.saturating_sub(*since) >= GRACE_PERIOD;
-        let (addr, _) = self.since.iter().find(|(_, since)| confirmed(since)).filter(|_| self.next <= now)?;
+        let (addr, _) = self.since.iter().find(|(_, since)| confirmed(since))?;
+        if now < self.next {
+            return None;
+        }
         self.next = now + REPORT_INTERVAL;
         Some(*addr)
     }

@@ -206,7 +206,8 @@ impl Replicator {
         let member = self.state.members.get_mut(&from);
         if let Some(member) = member.filter(|member| member.identity.epoch == epoch) {
             self.state.changes += u64::from(!member.synced);
-            (member.synced, member.pending_pulls) = (true, 0);
+            member.synced = true;
+            member.pending_pulls = 0;
         }
     }
 

@@ -26,7 +26,8 @@ impl Replicator {
                 let all = local.endpoints().iter();
                 let endpoints =
                     all.map(|(route, listed)| Change { route: route.clone(), listed: *listed }).collect();
-                let (owner, epoch) = (identity.id.clone(), identity.epoch);
+                let owner = identity.id.clone();
+                let epoch = identity.epoch;
                 vec![Message::Snapshot { owner, epoch, version: local.version(), endpoints }]
             }
         }
@@ -51,7 +52,9 @@ impl Replicator {
     }
 
     pub(super) fn heartbeat(&mut self) {
-        let (identity, version, seq) = (self.identity().clone(), self.state.local.version(), self.next_seq());
+        let identity = self.identity().clone();
+        let version = self.state.local.version();
+        let seq = self.next_seq();
         self.broadcast(Message::Heartbeat { identity, version, seq });
     }
 

@@ -122,7 +122,8 @@ impl State {
         base: u64,
         changes: Vec<Change>,
     ) -> Result<FollowUp, IgnoreReason> {
-        let (cap, local_epoch) = (self.caps.endpoints, self.identity.epoch);
+        let cap = self.caps.endpoints;
+        let local_epoch = self.identity.epoch;
         let member = self.sender(from, owner, epoch)?;
         if base.saturating_add(changes.len() as u64) <= member.version {
             return Ok(FollowUp::Nothing); // expected: packets and pull responses overlap
@@ -150,7 +151,8 @@ impl State {
         version: u64,
         endpoints: Vec<Change>,
     ) -> Result<FollowUp, IgnoreReason> {
-        let (cap, local_epoch) = (self.caps.endpoints, self.identity.epoch);
+        let cap = self.caps.endpoints;
+        let local_epoch = self.identity.epoch;
         let member = self.sender(from, owner, epoch)?;
         // One snapshot at a time bounds memory. A later heartbeat reveals what is still missing.
         let is_needed = version > member.version || version == member.version && member.needs_snapshot(cap);

@@ -36,7 +36,8 @@ impl State {
         let Some(member) = self.members.get_mut(&addr) else { return };
         self.changes += 1;
         let id = self.changes;
-        (member.loading, member.capped) = (Some(id), false);
+        member.loading = Some(id);
+        member.capped = false;
         let old = std::mem::take(&mut member.endpoints);
         self.backlog.push_back(Job { addr, cause, work: Work::Load { id, changes: changes.into_iter() } });
         self.queue_retire(addr, cause, old);
@@ -54,7 +55,8 @@ impl State {
 
     /// Processes one entry. Returns `false` if the job is finished.
     fn step(&mut self, job: &mut Job) -> bool {
-        let (addr, cause) = (job.addr, job.cause);
+        let addr = job.addr;
+        let cause = job.cause;
         match &mut job.work {
             Work::Reroute { after } => {
                 let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -64,7 +66,8 @@ impl State {
                 *after = Some(route);
             }
             Work::Load { id, changes } => {
-                let (cap, change) = (self.caps.endpoints, changes.next());
+                let cap = self.caps.endpoints;
+                let change = changes.next();
                 let member = self.members.get_mut(&addr).filter(|member| member.loading == Some(*id));
                 // An obsolete snapshot is freed in batches too.
                 let Some(member) = member else { return change.is_some() };
@@ -73,7 +76,8 @@ impl State {
                     // Deltas that were buffered before or during the load may apply now. They have versions of their
                     // own, and are no longer part of the baseline once the pull has completed.
                     let cause = member.table_change(self.identity.epoch);
-                    let (version, mut changed) = (member.version, Vec::new());
+                    let version = member.version;
+                    let mut changed = Vec::new();
                     member.apply(version, Vec::new(), cap, &mut changed);
                     self.reroute_all(addr, cause, &changed);
                     self.changes += 1;

@@ -87,7 +87,8 @@ impl State {
             (true, false) => self.record_loss(&route.endpoint),
             _ => {}
         }
-        let (epoch, version) = (self.identity.epoch, self.local.version());
+        let epoch = self.identity.epoch;
+        let version = self.local.version();
         self.record_transition(
             &route.endpoint,
             was_online,
@@ -195,7 +196,9 @@ impl State {
     /// Updates every member, since one member's status depends on the others' links.
     fn update_all_statuses(&mut self) {
         let all: Vec<_> = self.members.keys().copied().collect();
-        all.into_iter().for_each(|addr| self.update_status(addr));
+        for addr in all {
+            self.update_status(addr);
+        }
     }
 
     /// Forgets a node and its routes.
@@ -241,7 +244,8 @@ impl State {
     /// Recomputes a node's status, and its routes if the status changed.
     fn update_status(&mut self, addr: SocketAddr) {
         let Some(member) = self.members.get(&addr) else { return };
-        let (id, before) = (&member.identity.id, member.status);
+        let id = &member.identity.id;
+        let before = member.status;
         let status = member.compute_status(|| self.with_link_to(member.as_link()).next().is_some());
         if status == before {
             return;
@@ -274,7 +278,8 @@ impl State {
     /// Makes a route agree with the current status and table of the node at `addr`.
     fn reroute(&mut self, addr: SocketAddr, cause: Cause, route: &RouteId) {
         self.changes += 1;
-        let (was_online, was_routed) = (self.is_online(&route.endpoint), self.routes.contains(route));
+        let was_online = self.is_online(&route.endpoint);
+        let was_routed = self.routes.contains(route);
         let member = self.members.get(&addr).filter(|member| member.status == Status::Active);
         let entry = member.and_then(|member| member.endpoints.get(route)).cloned();
         self.routes.set(route, addr, entry);

@@ -41,7 +41,8 @@ impl Chaos {
             return;
         }
         self.next = world.now + world.rng.random_range(200..6_000);
-        let (a, b) = (world.rng.random_range(nodes.clone()), world.rng.random_range(nodes.clone()));
+        let a = world.rng.random_range(nodes.clone());
+        let b = world.rng.random_range(nodes.clone());
         match world.rng.random_range(0..15) {
             0 => world.end(a, false),
             1 => world.end(a, true),
@@ -50,16 +51,22 @@ impl Chaos {
                 world.end(a, false);
                 world.start(a);
             }
-            4 => nodes.for_each(|node| {
-                if world.processes[node].is_none() {
-                    world.start(node);
+            4 => {
+                for node in nodes {
+                    if world.processes[node].is_none() {
+                        world.start(node);
+                    }
                 }
-            }),
-            5 | 6 => (world.partitioned[a][b], world.partitioned[b][a]) = (true, true),
+            }
+            5 | 6 => {
+                world.partitioned[a][b] = true;
+                world.partitioned[b][a] = true;
+            }
             7 => world.partitioned[a][b] = true,
             8 => {
                 for other in nodes.clone() {
-                    (world.partitioned[a][other], world.partitioned[other][a]) = (true, true);
+                    world.partitioned[a][other] = true;
+                    world.partitioned[other][a] = true;
                 }
             }
             9 => {
@@ -71,7 +78,10 @@ impl Chaos {
                 }
             }
             10 => world.udp_blocked[a][b] = true,
-            11 => (world.udp_blocked[a][b], world.udp_blocked[b][a]) = (true, true),
+            11 => {
+                world.udp_blocked[a][b] = true;
+                world.udp_blocked[b][a] = true;
+            }
             12 => world.udp_blocked = [[true; MAX_NODES]; MAX_NODES],
             _ => world.heal(),
         }

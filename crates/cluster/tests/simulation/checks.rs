@@ -28,7 +28,8 @@ pub(crate) fn invariants(world: &mut World) -> Result<(), String> {
         let Some(process) = &world.processes[node] else { continue };
         no_route_outlives_its_owner(world, process)?;
         let state = process.replicator.state();
-        let (views, remotes) = (state.nodes(), state.active_remotes());
+        let views = state.nodes();
+        let remotes = state.active_remotes();
         for other in world.nodes().filter(|other| *other != node) {
             let Some(far) = &world.processes[other] else { continue };
             nothing_is_lost(world, (node, process, &views), (other, far))?;
@@ -91,7 +92,8 @@ fn nothing_is_lost(
 ) -> Result<(), String> {
     let young = process.started.max(far.started);
     let since = |passes: &Matrix<Option<u64>>| passes[node][other].unwrap_or(world.now).max(young);
-    let (connected_since, udp_since) = (since(&world.connected_since), since(&world.udp_since));
+    let connected_since = since(&world.connected_since);
+    let udp_since = since(&world.udp_since);
     let id = name(far);
     let view = views.iter().find(|view| view.identity.epoch == far.epoch());
     // Fast path: the tables usually agree, and comparing them is cheaper than a lookup per endpoint.
@@ -151,7 +153,8 @@ fn relay_path_exists(
 /// Follows a random request and checks that it crosses at most two links.
 fn no_endless_hop(world: &mut World) -> Result<(), String> {
     let nodes = world.nodes();
-    let (mut at, route) = (world.rng.random_range(nodes), endpoint(world.rng.random_range(0..ENDPOINTS)));
+    let mut at = world.rng.random_range(nodes);
+    let route = endpoint(world.rng.random_range(0..ENDPOINTS));
     let Some(process) = &world.processes[at] else { return Ok(()) };
     let state = process.replicator.state();
     let Some(routes) = state.remote(route) else { return Ok(()) };

@@ -91,8 +91,11 @@ fn invariants_hold_under_random_faults() {
 fn node_rejoins_after_its_clock_is_set_back() {
     for seed in 0..20 {
         let mut world = World::new(MAX_NODES, StdRng::seed_from_u64(seed));
-        let pass =
-            |world: &mut World, time: u64| (0..time).step_by(STEP as usize).for_each(|_| world.step(STEP));
+        let pass = |world: &mut World, time: u64| {
+            for _ in (0..time).step_by(STEP as usize) {
+                world.step(STEP);
+            }
+        };
         let listed = Listing { upstreams: 1, ..Listing::default() };
         pass(&mut world, QUIET);
         world.set(3, chaos::endpoint(0), listed);
@@ -112,9 +115,12 @@ fn node_rejoins_after_its_clock_is_set_back() {
 fn relay_path_survives_packet_loss_and_truncated_responses() {
     for seed in 0..20 {
         let mut world = World::new(3, StdRng::seed_from_u64(seed));
-        (0..QUIET).step_by(STEP as usize).for_each(|_| world.step(STEP));
+        for _ in (0..QUIET).step_by(STEP as usize) {
+            world.step(STEP);
+        }
         world.udp_blocked = [[true; MAX_NODES]; MAX_NODES];
-        (world.partitioned[0][1], world.partitioned[1][0]) = (true, true);
+        world.partitioned[0][1] = true;
+        world.partitioned[1][0] = true;
         for now in (0..FAULTS).step_by(STEP as usize) {
             world.step(STEP);
             checks::invariants(&mut world)

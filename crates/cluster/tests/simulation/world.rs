@@ -110,7 +110,8 @@ fn is_over(due: &mut Option<u64>, now: u64, rng: &mut StdRng, within: Range<u64>
 
 impl World {
     pub(crate) fn new(nodes: usize, mut rng: StdRng) -> World {
-        let (loss, named) = (rng.random_range(0.0..0.4), rng.random());
+        let loss = rng.random_range(0.0..0.4);
+        let named = rng.random();
         let mut world = World {
             rng,
             now: 0,
@@ -128,7 +129,9 @@ impl World {
             delivered: 0,
             spawned: 0,
         };
-        (0..nodes).for_each(|node| world.start(node));
+        for node in 0..nodes {
+            world.start(node);
+        }
         world
     }
 
@@ -152,7 +155,8 @@ impl World {
         let caps = Caps { nodes: 100, endpoints: 1000 };
         let mut replicator = Replicator::new(Config { identity, caps, max_packet: 300 });
         replicator.set_own_addr(addr(node));
-        let (truth, changed) = (BTreeMap::new(), BTreeMap::new());
+        let truth = BTreeMap::new();
+        let changed = BTreeMap::new();
         self.processes[node] = Some(Process { replicator, started: self.now, truth, changed });
         self.contacts[node] = vec![Contact::default(); self.processes.len()];
     }
@@ -164,7 +168,9 @@ impl World {
         if leaves {
             let (bye, to) = process.replicator.bye();
             for _ in 0..3 {
-                to.iter().for_each(|to| self.packet(node, *to, bye.clone()));
+                for to in to.iter() {
+                    self.packet(node, *to, bye.clone());
+                }
             }
         }
     }
@@ -182,7 +188,8 @@ impl World {
 
     /// Removes all network faults.
     pub(crate) fn heal(&mut self) {
-        (self.partitioned, self.udp_blocked) = Default::default();
+        self.partitioned = Default::default();
+        self.udp_blocked = Default::default();
     }
 
     pub(crate) fn delivered(&self) -> u64 {
@@ -219,9 +226,9 @@ impl World {
         }
         for node in self.nodes() {
             if self.now.is_multiple_of(POLL_INTERVAL_MS) {
-                self.nodes()
-                    .filter(|other| *other != node)
-                    .for_each(|other| self.poll_membership(node, other));
+                for other in self.nodes().filter(|other| *other != node) {
+                    self.poll_membership(node, other);
+                }
             }
             self.act(node);
         }
@@ -249,7 +256,8 @@ impl World {
     fn join(&mut self) {
         for a in self.nodes() {
             for b in self.nodes().filter(|b| *b != a) {
-                let (open, hear) = (self.open(a, b), self.packets_pass(a, b));
+                let open = self.open(a, b);
+                let hear = self.packets_pass(a, b);
                 let now = Some(self.now);
                 self.connected_since[a][b] = if open { self.connected_since[a][b].or(now) } else { None };
                 self.udp_since[a][b] = if hear { self.udp_since[a][b].or(now) } else { None };
@@ -267,7 +275,10 @@ impl World {
             passes(node, other) || self.nodes().any(|k| passes(node, k) && passes(k, other))
         };
         let probed = has_path(&|a, b| self.packets_pass(a, b));
-        let there = self.id(other).filter(|_| probed || has_path(&|a, b| self.open(a, b)));
+        let there = match self.id(other) {
+            Some(id) if probed || has_path(&|a, b| self.open(a, b)) => Some(id),
+            _ => None,
+        };
         let contact = &self.contacts[node][other];
         let (wanted, within) = match (&contact.member, &there) {
             (had, there) if had == there && (probed || there.is_none()) => (None, None),
@@ -275,7 +286,8 @@ impl World {
             _ if probed => (there, Some(50..1_500)),
             _ => (there, Some(1_000..7_000)),
         };
-        let (now, time) = (self.now, self.time());
+        let now = self.now;
+        let time = self.time();
         match within {
             None => self.contacts[node][other].member_due = None,
             Some(within) => {
@@ -301,8 +313,12 @@ impl World {
 
     /// Models a link: dialed to active nodes, and healthy while it reaches the expected process in both directions.
     fn poll_link(&mut self, node: usize, other: usize) {
-        let (now, time) = (self.now, self.time());
-        let lives = self.processes[other].as_ref().filter(|_| self.open(node, other)).map(Process::epoch);
+        let now = self.now;
+        let time = self.time();
+        let lives = match &self.processes[other] {
+            Some(process) if self.open(node, other) => Some(process.epoch()),
+            _ => None,
+        };
         let Some(process) = &mut self.processes[node] else { return };
         let active = process.replicator.state().active_remotes();
         let active = active.into_iter().find(|node| node.gossip_addr == addr(other));
@@ -322,10 +338,13 @@ impl World {
             }
         }
         let far: Option<Link> = contact.link.map(|epoch| (addr(other), epoch));
-        if let Some(far) = far.filter(|_| now >= contact.news_due) {
+        if let Some(far) = far
+            && now >= contact.news_due
+        {
             contact.news_due = now + POLL_INTERVAL.as_millis() as u64;
             if let Some(have) = process.replicator.needs_sync(far) {
-                let (requester, at) = (process.epoch(), now + self.rng.random_range(1..60));
+                let requester = process.epoch();
+                let at = now + self.rng.random_range(1..60);
                 self.queue(
                     at,
                     node,
@@ -386,7 +405,8 @@ impl World {
 
     fn deliver(&mut self, from: usize, to: usize, delivery: Delivery) {
         self.delivered += 1;
-        let (time, open) = (self.time(), self.open(from, to));
+        let time = self.time();
+        let open = self.open(from, to);
         let Some(process) = &mut self.processes[to] else { return };
         let lives = |requester, process: &Process| open && process.epoch() == requester;
         match delivery {
