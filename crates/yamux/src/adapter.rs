@@ -44,7 +44,8 @@ impl Adapter {
         if !request.headers().contains_key(headers::LISTENER) || self.streams.len() >= MAX_ACTIVE_STREAMS {
             return respond.send_reset(Reason::REFUSED_STREAM);
         }
-        let (adapter, request_guard) = (self.clone(), self.in_flight.enter());
+        let adapter = self.clone();
+        let request_guard = self.in_flight.enter();
         self.streams.spawn(boxed(|| async move {
             let _request_guard = request_guard;
             let method = request.method().clone();

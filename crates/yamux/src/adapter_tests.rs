@@ -54,7 +54,8 @@ impl Tunnel {
 }
 
 async fn body(response: ResponseFuture) -> String {
-    let (mut body, mut text) = (within("a response", response).await.unwrap().into_body(), Vec::new());
+    let mut body = within("a response", response).await.unwrap().into_body();
+    let mut text = Vec::new();
     while let Some(data) = body.data().await {
         text.extend(data.unwrap());
     }
@@ -107,7 +108,8 @@ async fn connect_carries_bytes_with_half_close() {
     let (tunnel, _adapter, mut connections) = open().await;
     let (response, mut stream) = tunnel.send(request("CONNECT"), false).await;
     stream.send_data("ping".into(), true).unwrap();
-    let (mut connection, mut received) = (connections.recv().await.unwrap(), String::new());
+    let mut connection = connections.recv().await.unwrap();
+    let mut received = String::new();
     connection.read_to_string(&mut received).await.unwrap();
     connection.write_all(format!("{received} pong").as_bytes()).await.unwrap();
     connection.shutdown().await.unwrap();

@@ -85,7 +85,8 @@ impl Bridge {
             connection.run().await
         }));
         let mut evict_idle = pin!(adapter.pool.evict_idle());
-        let (mut is_draining, mut ended) = (false, None);
+        let mut is_draining = false;
+        let mut ended = None;
         loop {
             let drain = async {
                 tokio::select! {

@@ -88,7 +88,8 @@ impl Header {
             (VERSION, 3) => Kind::GoAway,
             _ => return Err(Error::Malformed { version, kind }),
         };
-        let (stream, length) = (u32::from_be_bytes([s0, s1, s2, s3]), u32::from_be_bytes(length));
+        let stream = u32::from_be_bytes([s0, s1, s2, s3]);
+        let length = u32::from_be_bytes(length);
         if kind == Kind::Data && length > WINDOW {
             return Err(Error::WindowExceeded(stream));
         }
@@ -120,7 +121,8 @@ impl Decoder {
                 return Ok(None);
             }
             // The stream ends only after the whole payload.
-            let (flags, length) = (header.flags & (FIN | RST), (length - payload.len()) as u32);
+            let flags = header.flags & (FIN | RST);
+            let length = (length - payload.len()) as u32;
             self.rest = Some(Header { flags, length, ..header });
             header.flags &= !flags;
             header.length -= length;
@@ -145,7 +147,8 @@ mod tests {
     #[test]
     fn a_split_data_frame_opens_first_and_ends_last() {
         let wire = b"\0\0\0\x06\0\0\0\x02\0\0\0\x05hello";
-        let (mut decoder, mut frames) = (Decoder::default(), Vec::new());
+        let mut decoder = Decoder::default();
+        let mut frames = Vec::new();
         for mut input in [&wire[..5], &wire[5..12], &wire[12..14], &wire[14..]] {
             while let Some(frame) = decoder.decode(&mut input).unwrap() {
                 frames.push(frame);

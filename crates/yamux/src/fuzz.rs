@@ -26,7 +26,8 @@ pub fn yamux_frames(input: &[u8]) {
 fn receive(input: &[u8], size: usize) -> Vec<(Vec<u8>, bool)> {
     // Fewer bytes than a window, at whose end a split frame would be accepted in part.
     let input = &input[..input.len().min(16 << 10)];
-    let (mut mux, now) = (Mux::new(usize::MAX, CancellationToken::new()), Instant::now());
+    let mut mux = Mux::new(usize::MAX, CancellationToken::new());
+    let now = Instant::now();
     let backlog = Arc::new(Semaphore::new(STREAMS));
     let ids: Vec<_> =
         (0..STREAMS).filter_map(|_| mux.open(backlog.clone().try_acquire_owned().ok()?)).collect();
@@ -46,7 +47,8 @@ fn receive(input: &[u8], size: usize) -> Vec<(Vec<u8>, bool)> {
 }
 
 fn read_to_end(mux: &mut Mux, id: u32, max: usize) -> (Vec<u8>, bool) {
-    let (cx, mut space) = (Context::from_waker(Waker::noop()), vec![0; max + 1]);
+    let cx = Context::from_waker(Waker::noop());
+    let mut space = vec![0; max + 1];
     let mut out = ReadBuf::new(&mut space);
     let _ = mux.poll_read(id, &cx, &mut out);
     let Poll::Ready(end) = mux.poll_read(id, &cx, &mut out) else {
@@ -56,7 +58,8 @@ fn read_to_end(mux: &mut Mux, id: u32, max: usize) -> (Vec<u8>, bool) {
 }
 
 fn last_sent(mux: &mut Mux) -> Option<Header> {
-    let (mut batch, mut decoder) = (Vec::new(), Decoder::default());
+    let mut batch = Vec::new();
+    let mut decoder = Decoder::default();
     mux.fill(&mut batch, Waker::noop());
     let mut sent = &batch[..];
     std::iter::from_fn(|| decoder.decode(&mut sent).expect("the node sends valid frames"))

@@ -36,7 +36,8 @@ impl Agent {
     /// Connects with a budget of two windows.
     fn connect() -> Agent {
         let (io, node) = tokio::io::duplex(4 << 20);
-        let (session, round_trip) = (Session::new(2 * FULL), RoundTrip::default());
+        let session = Session::new(2 * FULL);
+        let round_trip = RoundTrip::default();
         let settings = Settings::from(&TunnelConfig::default());
         let connection = Connection::new(Box::new(node), session.clone(), &settings, round_trip.clone());
         Agent { io, session, settings, round_trip, connection: tokio::spawn(connection.run()) }
@@ -55,7 +56,8 @@ impl Agent {
 
     /// The next frame's header. Its payload is skipped.
     async fn recv(&mut self) -> Header {
-        let (mut decoder, mut bytes) = (Decoder::default(), vec![0; HEADER_LEN]);
+        let mut decoder = Decoder::default();
+        let mut bytes = vec![0; HEADER_LEN];
         self.io.read_exact(&mut bytes).await.unwrap();
         if let Some((header, _)) = decoder.decode(&mut &bytes[..]).unwrap() {
             return header;
@@ -204,7 +206,8 @@ async fn pings_are_acknowledged_and_find_a_dead_agent() {
     let (mut stream, _) = agent.accept().await;
     assert!(agent.round_trip.last().is_some());
 
-    let (start, limit) = (Instant::now(), PING_AFTER + agent.settings.ping_timeout);
+    let start = Instant::now();
+    let limit = PING_AFTER + agent.settings.ping_timeout;
     stream.write_all(b"request").await.unwrap();
     assert!(matches!(agent.error().await, Error::Dead(_)));
     assert_eq!(start.elapsed().as_secs(), limit.as_secs(), "unacknowledged data causes an early ping");
