@@ -39,7 +39,9 @@ pub fn plugin_edits(input: &[u8]) {
         };
         assert_eq!(overlay.edits.len() - before, usize::from(done.is_ok()), "an edit is made or refused");
         let mut made = base.clone();
-        overlay.edits.iter().for_each(|edit| edit.clone().apply(&mut made));
+        for edit in &overlay.edits {
+            edit.clone().apply(&mut made);
+        }
         let all: Vec<_> = made.get_all(name.as_str()).iter().map(|value| value.as_bytes().to_vec()).collect();
         assert_eq!(overlay.all(&name), all, "{name}");
         assert_eq!(overlay.first(&name), all.first().cloned(), "{name}");

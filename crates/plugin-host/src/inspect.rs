@@ -40,7 +40,8 @@ pub async fn inspect(options: HostOptions, path: &Path) -> Result<ComponentInfo,
     let shared = Arc::new(Shared::new("plugin", options.environment()));
     let factory = Factory::new(compiled, shared, &PluginConfig::new("plugin", path))?;
     let _ticking = runtime.ticking();
-    let (hooks, compiled) = (factory.hooks().await?, factory.compiled);
+    let hooks = factory.hooks().await?;
+    let compiled = factory.compiled;
     let contract = compiled.contract.version();
     Ok(ComponentInfo {
         contract,

@@ -61,7 +61,9 @@ impl Version {
     ) -> Result<Version, LoadError> {
         let downloaded = source::download(&config, cache.as_deref()).await?;
         let factory = {
-            let (runtime, shared, config) = (runtime.clone(), shared.clone(), config.clone());
+            let runtime = runtime.clone();
+            let shared = shared.clone();
+            let config = config.clone();
             // Compilation can take half a minute and must not block a worker.
             tokio::task::spawn_blocking(move || {
                 let bytes =
@@ -72,7 +74,8 @@ impl Version {
         };
         let factory = factory.await.map_err(|e| LoadError::Compile(e.to_string()))??;
         let pool = Pool::new(runtime, factory, &config).await?;
-        let (hooks, contract) = (pool.hooks, pool.factory.compiled.contract);
+        let hooks = pool.hooks;
+        let contract = pool.factory.compiled.contract;
         let may_retry = pool.factory.compiled.imports_retry
             && [Hook::Response, Hook::ResponseBody, Hook::LocalResponse]
                 .into_iter()
@@ -119,7 +122,9 @@ impl Version {
 
     pub(crate) fn retire(&self) {
         self.retired.cancel();
-        self.pool.iter().for_each(|pool| pool.retire());
+        if let Some(pool) = &self.pool {
+            pool.retire();
+        }
     }
 
     /// Whether the plugin applies to this endpoint, in any spelling. Only `*` matches a request without one.
@@ -160,10 +165,13 @@ impl Version {
         R: ComponentNamedList + Lift + Send + Sync + 'static,
     {
         let pool = self.pool.as_ref().ok_or_else(|| Failed::new(Cause::Loading, ""))?;
-        let (hook, client, started) =
-            (subject.hook, subject.uses_breaker().then(|| subject.client()), Instant::now());
+        let hook = subject.hook;
+        let client = subject.uses_breaker().then(|| subject.client());
+        let started = Instant::now();
         let result = pool.call(subject, export, params, result).await;
-        hook.into_iter().for_each(|hook| self.shared.called(hook, started.elapsed()));
+        if let Some(hook) = hook {
+            self.shared.called(hook, started.elapsed());
+        }
         let breaker = &pool.admission.breaker;
         match (client, &result) {
             (Some(client), Err(failed)) if failed.cause.costs_instance() => {
@@ -182,7 +190,11 @@ impl Version {
 
     /// Returns an instance that was pinned for a body which needs no transform.
     pub(crate) fn release(&self, instance: Option<Box<Instance>>) {
-        self.pool.iter().zip(instance).for_each(|(pool, instance)| pool.put_back(instance));
+        if let Some(pool) = &self.pool
+            && let Some(instance) = instance
+        {
+            pool.put_back(instance);
+        }
     }
 
     /// Validates a response that a hook returned.
@@ -246,7 +258,8 @@ impl Version {
         if matches!(failed.cause, Cause::Open | Cause::Busy | Cause::Loading) {
             return;
         }
-        let (plugin, cause) = (self.config.name.as_str(), failed.cause.as_str());
+        let plugin = self.config.name.as_str();
+        let cause = failed.cause.as_str();
         if self.shared.may_log() {
             warn!(plugin, cause, "plugin failed: {}", failed.detail);
         }

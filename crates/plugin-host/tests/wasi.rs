@@ -70,7 +70,8 @@ async fn misuse_traps_with_its_reason() {
 /// Go's toolchain gives every function an entry.
 #[tokio::test]
 async fn a_large_function_table_loads() {
-    let (dir, memory) = (tempfile::tempdir().unwrap(), "(memory (export \"memory\") 32)");
+    let dir = tempfile::tempdir().unwrap();
+    let memory = "(memory (export \"memory\") 32)";
     let file = dir.path().join("table.wasm");
     let (before, after) = include_str!("amplify.wat").split_once(memory).unwrap();
     std::fs::write(&file, wat::parse_str(format!("{before}(table 90000 funcref){memory}{after}")).unwrap())

@@ -58,7 +58,8 @@ fn out_of_memory(state: &State) -> String {
 
 fn cause_of(e: &wasmtime::Error, state: &State) -> Failed {
     if e.downcast_ref::<DeadlineExceeded>().is_some() {
-        let (hook, budget) = (state.subject.hook.map_or("init", Hook::name), state.clock.timeout);
+        let hook = state.subject.hook.map_or("init", Hook::name);
+        let budget = state.clock.timeout;
         return Failed::new(
             Cause::Deadline,
             format!("took longer than its timeout in {hook}, with a budget of {budget:.0?} of CPU time"),

@@ -65,7 +65,8 @@ pub(crate) struct Limiter {
 
 impl Limiter {
     pub(crate) fn initialized(&mut self) {
-        (self.initial, self.refused) = (self.used, false);
+        self.initial = self.used;
+        self.refused = false;
     }
 
     /// Whether the next call might run out of memory because of earlier ones. Linear memory never shrinks.

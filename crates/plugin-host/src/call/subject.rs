@@ -237,9 +237,11 @@ impl Subject {
             return Err(EditError::TooLarge);
         }
         // The parser would silently drop a fragment.
-        let is_valid = target.starts_with('/') && !target.contains('#');
-        let target = PathAndQuery::try_from(target).ok().filter(|_| is_valid);
-        self.changes().target = Some(target.ok_or(EditError::InvalidValue)?);
+        if !target.starts_with('/') || target.contains('#') {
+            return Err(EditError::InvalidValue);
+        }
+        let target = PathAndQuery::try_from(target).map_err(|_| EditError::InvalidValue)?;
+        self.changes().target = Some(target);
         Ok(())
     }
 

@@ -93,7 +93,9 @@ impl HeaderOverlay {
     /// The headers with the edits applied.
     pub(crate) fn into_map(self) -> HeaderMap {
         let mut headers = self.base.map(Arc::unwrap_or_clone).unwrap_or_default();
-        self.edits.into_iter().for_each(|edit| edit.apply(&mut headers));
+        for edit in self.edits {
+            edit.apply(&mut headers);
+        }
         headers
     }
 
@@ -136,19 +138,23 @@ impl HeaderOverlay {
             return list(self.base());
         }
         let mut headers = self.base().clone();
-        self.edits.iter().for_each(|edit| edit.clone().apply(&mut headers));
+        for edit in &self.edits {
+            edit.clone().apply(&mut headers);
+        }
         list(&headers)
     }
 
     pub(crate) fn set(&mut self, name: &str, value: Vec<u8>) -> Result<(), EditError> {
-        let (name, value) = (checked_name(name)?, checked_value(value)?);
+        let name = checked_name(name)?;
+        let value = checked_value(value)?;
         self.grow(header_size(&name, &value))?;
         self.edits.push(Edit::Set(name, value));
         Ok(())
     }
 
     pub(crate) fn append(&mut self, name: &str, value: Vec<u8>) -> Result<(), EditError> {
-        let (name, value) = (checked_name(name)?, checked_value(value)?);
+        let name = checked_name(name)?;
+        let value = checked_value(value)?;
         self.grow(header_size(&name, &value))?;
         self.edits.push(Edit::Append(name, value));
         Ok(())
@@ -257,7 +263,12 @@ mod tests {
     fn edits_are_bounded_in_number_and_size() {
         let mut overlay = overlay();
         assert_eq!(overlay.set("c", vec![b'x'; MAX_HEAD]), Err(EditError::TooLarge));
-        let done = (0..1000).filter(|_| overlay.append("c", b"x".to_vec()).is_ok()).count();
+        let mut done = 0;
+        for _ in 0..1000 {
+            if overlay.append("c", b"x".to_vec()).is_ok() {
+                done += 1;
+            }
+        }
         assert_eq!(done, MAX_EDITS);
     }
 

@@ -126,12 +126,14 @@ mod tests {
     /// milliseconds, and the CPU time since the previous tick in microseconds. Other calls run during each yield.
     fn actions(ticks: impl IntoIterator<Item = (u64, u64)>) -> Vec<TickAction> {
         let mut clock = CallClock::start(Duration::from_millis(10));
-        let (mut cpu, mut slow) = (Duration::from_secs(1), false);
+        let mut cpu = Duration::from_secs(1);
+        let mut slow = false;
         let tick = |(elapsed, ran)| {
             cpu += Duration::from_micros(ran);
             let action = clock.decide(Duration::from_millis(elapsed), cpu, slow);
             if action == Yield {
-                (cpu, slow) = (cpu + Duration::from_millis(5), true);
+                cpu += Duration::from_millis(5);
+                slow = true;
                 RESUMED.set(cpu);
             }
             action

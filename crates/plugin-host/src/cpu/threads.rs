@@ -78,7 +78,9 @@ pub(crate) fn pin_to(half: Half) {
         Half::Clock => clock,
     };
     let mut mine = CpuSet::new();
-    half.iter().for_each(|&cpu| mine.set(cpu));
+    for &cpu in half {
+        mine.set(cpu);
+    }
     // A single core cannot be split.
     if !half.is_empty() {
         // If pinning is not permitted, slow calls may delay others for longer.
@@ -106,7 +108,8 @@ mod tests {
             let pinned = pinned.join().unwrap();
             (0..CpuSet::MAX_CPU).filter(|&cpu| pinned.is_set(cpu)).collect::<Vec<_>>()
         };
-        let (slow, clock) = (cores_of(Half::Slow), cores_of(Half::Clock));
+        let slow = cores_of(Half::Slow);
+        let clock = cores_of(Half::Clock);
         assert!(!slow.is_empty() && !clock.is_empty());
         if sched_getaffinity(None).unwrap().count() > 1 {
             assert!(slow.iter().all(|cpu| !clock.contains(cpu)), "{slow:?} {clock:?}");

@@ -68,15 +68,18 @@ impl Backend {
             return Err(FetchError::TooLarge);
         }
         let method = Method::try_from(fetch.method.as_str()).ok().filter(|method| method != Method::CONNECT);
+        let method = method.ok_or(FetchError::InvalidRequest)?;
         let base = match &self.target {
             Target::Url(url, _) => Some(url),
             Target::Endpoint(_) => None,
         };
         let uri = join(base, &fetch.path).and_then(|uri| uri.parse().ok());
-        let (Some(method), Some(uri), Ok(headers)) = (method, uri, checked_headers(fetch.headers)) else {
-            return Err(FetchError::InvalidRequest);
+        let uri = uri.ok_or(FetchError::InvalidRequest)?;
+        let headers = checked_headers(fetch.headers).map_err(|_| FetchError::InvalidRequest)?;
+        let generation = match self.target {
+            Target::Url(..) => None,
+            Target::Endpoint(_) => generation,
         };
-        let generation = generation.filter(|_| base.is_none());
         let digest = fetch
             .coalesce
             .then(|| (digest(&self.name, &method, &fetch.path, &headers, &fetch.body), generation));
@@ -84,7 +87,9 @@ impl Backend {
         if let Some(generation) = generation {
             request.extensions_mut().insert(generation);
         }
-        (*request.method_mut(), *request.uri_mut(), *request.headers_mut()) = (method, uri, headers);
+        *request.method_mut() = method;
+        *request.uri_mut() = uri;
+        *request.headers_mut() = headers;
         Ok(Prepared { request, digest })
     }
 

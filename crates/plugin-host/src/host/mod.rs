@@ -246,7 +246,9 @@ impl Host {
         loop {
             for version in &self.current().plugins {
                 tick::ensure_started(version, &stop);
-                version.pool.iter().for_each(|pool| pool.maintain());
+                if let Some(pool) = &version.pool {
+                    pool.maintain();
+                }
             }
             if stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_none() {
                 return;
@@ -345,7 +347,8 @@ impl Host {
         self.current.store(live);
         let runs = |slot: &&Slot| chain.plugins.iter().any(|version| Arc::ptr_eq(version, &slot.version));
         for replaced in before.iter().filter(|slot| !runs(slot)) {
-            let (version, shutdown) = (replaced.version.clone(), self.shutdown.clone());
+            let version = replaced.version.clone();
+            let shutdown = self.shutdown.clone();
             if !version.hooks.contains(Hook::Unload) {
                 version.retire();
                 continue;

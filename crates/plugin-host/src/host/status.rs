@@ -64,7 +64,8 @@ impl Host {
     /// The status of every plugin, in chain order.
     pub fn status(&self) -> Vec<PluginStatus> {
         let show = |slot: &Slot| {
-            let (version, shared) = (&slot.version, &slot.version.shared);
+            let version = &slot.version;
+            let shared = &slot.version.shared;
             let compiled = version.compiled();
             PluginStatus {
                 name: version.config.name.clone(),

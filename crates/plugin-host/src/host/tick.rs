@@ -14,7 +14,9 @@ pub(super) fn ensure_started(version: &Arc<Version>, stop: &CancellationToken) {
     if !version.hooks.contains(Hook::Tick) || version.is_ticking.swap(true, Relaxed) {
         return;
     }
-    let (env, version, stop) = (version.shared.env.clone(), version.clone(), stop.clone());
+    let env = version.shared.env.clone();
+    let version = version.clone();
+    let stop = stop.clone();
     // Not tracked as background work, which shutdown waits for.
     env.runtime.spawn(stop.run_until_cancelled_owned(async move {
         let mut interval = tokio::time::interval(version.config.tick.into());

@@ -116,7 +116,8 @@ fn verify(algorithm: &str, key: &[u8], data: &[u8], signature: &[u8]) -> Result<
 }
 
 fn sign(algorithm: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoError> {
-    let (key, random) = (PrivateKey::parse(key), SystemRandom::new());
+    let key = PrivateKey::parse(key);
+    let random = SystemRandom::new();
     let rsa = |padding| {
         let pair = key.as_ref()?.rsa()?;
         let mut signature = vec![0; pair.public().modulus_len()];
@@ -157,7 +158,8 @@ mod tests {
         ];
         for (algorithm, kind, curve) in all {
             let key = KeyPair::generate_for(kind).unwrap();
-            let (signature, point) = (key.sign(b"data").unwrap(), key.public_key_raw());
+            let signature = key.sign(b"data").unwrap();
+            let point = key.public_key_raw();
             let (x, y) =
                 if algorithm == "EdDSA" { (point, &[][..]) } else { point[1..].split_at(point.len() / 2) };
             let jwk = json!({"crv": curve, "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y)});
@@ -214,7 +216,8 @@ mod tests {
         );
         let weak = include_bytes!("../../../auth/src/testdata/rsa-1024-public.pem");
         assert_eq!(verify("RS256", weak, b"data", &[0; 128]), Err(CryptoError::InvalidKey));
-        let (public, mut signature) = (include_bytes!("../../../auth/src/testdata/rsa-public.pem"), [0; 256]);
+        let public = include_bytes!("../../../auth/src/testdata/rsa-public.pem");
+        let mut signature = [0; 256];
         let random = ring::rand::SystemRandom::new();
         key.unwrap().sign(&ring_signature::RSA_PSS_SHA256, &random, b"data", &mut signature).unwrap();
         assert_eq!(

@@ -25,8 +25,10 @@ impl State {
         T: Send + 'static,
         F: Future<Output = Result<T, StoreError>> + Send + 'static,
     {
-        let store = self.shared.env.store.as_ref().filter(|_| self.kv == KvScope::Shared);
-        let Some(store) = store.and_then(|store| store.current()) else {
+        if self.kv != KvScope::Shared {
+            return Ok(None);
+        }
+        let Some(store) = self.shared.env.store.as_ref().and_then(|store| store.current()) else {
             return Ok(None);
         };
         if self.subject.hook.is_none() {
@@ -101,11 +103,12 @@ impl counters::Host for State {
     async fn add(&mut self, key: String, delta: u64, window_ms: u64) -> KvResult<Count> {
         /// Keeps a window's counter for nodes whose clocks are behind.
         const CLOCK_SKEW_MS: u64 = 1000;
-        let (now, window_ms) = (self.shared.env.clock.wall().as_millis() as u64, window_ms.max(1));
+        let now = self.shared.env.clock.wall().as_millis() as u64;
+        let window_ms = window_ms.max(1);
         let reset_ms = window_ms - now % window_ms;
         let key = format!("{key}@{window_ms}:{}", now / window_ms);
-        let (delta, ttl_ms) =
-            (i64::try_from(delta).unwrap_or(i64::MAX), reset_ms.saturating_add(CLOCK_SKEW_MS));
+        let delta = i64::try_from(delta).unwrap_or(i64::MAX);
+        let ttl_ms = reset_ms.saturating_add(CLOCK_SKEW_MS);
         let value = kv::Host::increment(self, key, delta, Some(ttl_ms)).await?;
         Ok(value.map(|value| Count { value: value.max(0) as u64, reset_ms }))
     }

@@ -79,7 +79,9 @@ impl PrivateKey {
 
 /// The scalar and the point of an `ECPrivateKey` (RFC 5915, section 3).
 fn sec1(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (mut rest, mut private, mut public) = (Any::from_der(der).ok()?.1.data, None, None);
+    let mut rest = Any::from_der(der).ok()?.1.data;
+    let mut private = None;
+    let mut public = None;
     while let Ok((next, field)) = Any::from_der(rest) {
         match field.tag() {
             Tag::OctetString => private = Some(field.data),

@@ -55,10 +55,11 @@ impl PublicKey {
     fn from_der(der: &[u8]) -> Option<PublicKey> {
         let (_, info) = SubjectPublicKeyInfo::from_der(der).ok()?;
         let point = |curve| Some(PublicKey::Point(curve, info.subject_public_key.data.to_vec()));
-        let (kind, parameters) = (&info.algorithm.algorithm, info.algorithm.parameters.as_ref());
-        let curve = parameters
-            .and_then(|parameters| parameters.as_oid().ok())
-            .filter(|_| *kind == OID_KEY_TYPE_EC_PUBLIC_KEY);
+        let kind = &info.algorithm.algorithm;
+        let curve = match &info.algorithm.parameters {
+            Some(parameters) if *kind == OID_KEY_TYPE_EC_PUBLIC_KEY => parameters.as_oid().ok(),
+            _ => None,
+        };
         match info.parsed().ok()? {
             x509_parser::public_key::PublicKey::RSA(key) => Some(PublicKey::rsa(key.modulus, key.exponent)),
             _ if *kind == OID_SIG_ED25519 => point(Curve::Ed25519),

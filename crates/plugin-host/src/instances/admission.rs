@@ -73,8 +73,8 @@ impl Admission {
 
     pub(crate) async fn admit(&self, subject: &Subject) -> Result<Running, Failed> {
         let waits_long = subject.is_large() || subject.hook == Some(Hook::Complete);
-        let (client, limit) =
-            (subject.client(), if waits_long { LONG_QUEUE_TIMEOUT } else { wall_timeout(self.timeout) });
+        let client = subject.client();
+        let limit = if waits_long { LONG_QUEUE_TIMEOUT } else { wall_timeout(self.timeout) };
         let busy = || Failed::new(Cause::Busy, format!("no instance became available within {limit:?}"));
         let class = match self.class(subject) {
             None => None,

@@ -85,7 +85,8 @@ impl Factory {
     pub(crate) async fn create(&self) -> Result<Box<Instance>, LoadError> {
         let (mut store, instance) = self.instantiate().await?;
         let init = instance.get_typed_func::<(&str,), (Result<(), String>,)>(&mut store, self.compiled.init);
-        let (init, exports) = (init.map_err(link)?, Exports::new(&self.compiled, instance, &mut store));
+        let init = init.map_err(link)?;
+        let exports = Exports::new(&self.compiled, instance, &mut store);
         let exports = exports.map_err(link)?;
         let result = init.call_async(&mut store, (&self.init,)).await;
         let (result,) = result.map_err(|e| init_failed(&e, &mut store))?;

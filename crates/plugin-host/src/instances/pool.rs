@@ -50,8 +50,10 @@ impl Pool {
         factory: Factory,
         config: &PluginConfig,
     ) -> Result<Arc<Pool>, LoadError> {
-        let (ticking, idle) = (runtime.ticking(), Idle::new());
-        let (hooks, first) = (factory.hooks().await?, factory.create().await?);
+        let ticking = runtime.ticking();
+        let idle = Idle::new();
+        let hooks = factory.hooks().await?;
+        let first = factory.create().await?;
         let spares = Spares::new(config.spare_instances, first.store.data().clock.ran());
         if config.isolation == Isolation::Pooled || spares.count > 0 {
             idle.put(first);
@@ -97,7 +99,8 @@ impl Pool {
         P: ComponentNamedList + Lower + Send + Sync + 'static,
         R: ComponentNamedList + Lift + Send + Sync + 'static,
     {
-        let (is_large, is_huge) = (subject.is_large(), subject.body_len > MAX_INLINE_BODY);
+        let is_large = subject.is_large();
+        let is_huge = subject.body_len > MAX_INLINE_BODY;
         let mut instance = self.take(subject).await?;
         let export = export(&instance.exports).ok_or_else(|| Failed::new(Cause::Init, "has no such hook"))?;
         let call = async move {
@@ -161,7 +164,8 @@ impl Pool {
         let state = instance.store.data_mut();
         state.clock = CallClock::start(self.admission.budget(&subject));
         state.waits.start(running, subject.client());
-        (state.subject, state.waits.memory) = (subject, state.limiter.used);
+        state.subject = subject;
+        state.waits.memory = state.limiter.used;
         // Reset the deadline, which has long passed for a pooled instance.
         instance.store.set_epoch_deadline(1);
         Ok(instance)

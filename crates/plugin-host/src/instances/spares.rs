@@ -13,7 +13,8 @@ impl Pool {
     pub(crate) async fn take_spare(self: &Arc<Self>) -> Option<Box<Instance>> {
         let take = async {
             loop {
-                let (available, instance) = (self.spares.available.notified(), self.idle.take());
+                let available = self.spares.available.notified();
+                let instance = self.idle.take();
                 self.prepare_spares();
                 if instance.is_some() || self.idle.count().is_none() {
                     return instance;
@@ -35,7 +36,8 @@ impl Pool {
         }
         let pool = self.clone();
         self.factory.shared.env.runtime.spawn(async move {
-            let (_ticking, creator) = (pool.runtime.ticking(), pool.clone());
+            let _ticking = pool.runtime.ticking();
+            let creator = pool.clone();
             let create = async move {
                 while creator.lacks_spares() {
                     // A call that finds no instance creates one itself, and so reports a failure.

@@ -74,9 +74,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn opens_for_one_client_until_it_succeeds() {
-        let (breaker, [one, other]) =
-            (Breaker::default(), ["192.0.2.1", "192.0.2.2"].map(|ip| Client::of(ip.parse().ok())));
-        assert_eq!(Vec::from_iter((1..=16).filter(|_| breaker.failed(one))), [5]);
+        let breaker = Breaker::default();
+        let [one, other] = ["192.0.2.1", "192.0.2.2"].map(|ip| Client::of(ip.parse().ok()));
+        for failures in 1..=16 {
+            let has_opened = breaker.failed(one);
+            assert_eq!(has_opened, failures == 5, "failure {failures}");
+        }
         breaker.succeeded(other);
         assert!(breaker.is_open_for(one) && !breaker.is_open_for(other));
         breaker.succeeded(one);

@@ -138,7 +138,8 @@ mod tests {
     #[tokio::test]
     async fn a_client_does_not_queue_behind_all_calls_of_another() {
         let queue = FairQueue::new(1);
-        let (held, addresses) = (queue.try_acquire(), ["192.0.2.1"; 20].into_iter().chain(["192.0.2.2"]));
+        let held = queue.try_acquire();
+        let addresses = ["192.0.2.1"; 20].into_iter().chain(["192.0.2.2"]);
         let call = |address| {
             let queue = &queue;
             async move { queue.acquire(client(address), 16).await.map(|_| address) }

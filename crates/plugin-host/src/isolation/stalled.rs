@@ -52,7 +52,11 @@ impl Parking {
         }
         let evicted = clients.into_values().max().and_then(|(_, Reverse(key))| parked.1.remove(&key));
         drop(parked);
-        evicted.inspect(|evicted| evicted.owner.iter().for_each(Waker::wake_by_ref)).is_some()
+        let Some(evicted) = evicted else { return false };
+        if let Some(owner) = &evicted.owner {
+            owner.wake_by_ref();
+        }
+        true
     }
 }
 
@@ -99,7 +103,8 @@ impl Buffers {
     }
 
     pub(crate) fn enter(self: &Arc<Self>) -> Buffer {
-        let (held, evicted) = (&mut *self.held.lock(), CancellationToken::new());
+        let held = &mut *self.held.lock();
+        let evicted = CancellationToken::new();
         held.last += 1;
         held.bodies.insert(held.last, (0, Instant::now(), evicted.clone()));
         Buffer { all: self.clone(), key: held.last, evicted }
@@ -118,11 +123,15 @@ impl Held {
 impl Buffer {
     /// Returns the function that records its size. Over the limit, that evicts by bytes × time since they last grew.
     pub(crate) fn meter(&self) -> impl Fn(usize) + use<> {
-        let (all, key) = (self.all.clone(), self.key);
+        let all = self.all.clone();
+        let key = self.key;
         move |bytes| {
-            let (held, now) = (&mut *all.held.lock(), Instant::now());
+            let held = &mut *all.held.lock();
+            let now = Instant::now();
             let Some((size, grown, _)) = held.bodies.get_mut(&key) else { return };
-            (held.total, *size, *grown) = (held.total - *size + bytes, bytes, now);
+            held.total = held.total - *size + bytes;
+            *size = bytes;
+            *grown = now;
             while held.total > all.max
                 && let Some((&key, _)) = held
                     .bodies

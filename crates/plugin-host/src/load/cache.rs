@@ -213,7 +213,8 @@ mod tests {
         }
         // A temporary file from a killed process, and an unrelated file.
         let [partial, other] = ["old.7.tmp", "notes"].map(|name| cache.dir.join(name));
-        [&partial, &other].into_iter().for_each(|path| age(path));
+        age(&partial);
+        age(&other);
         assert!(cache.get(&engine, "read").is_some());
         cache.prune(&engine, &["running".to_owned()]);
         assert_eq!(["running", "read", "old", "new"].map(is_cached), [true, true, false, true]);

@@ -38,7 +38,8 @@ impl Runtime {
         v2::FullPlugin::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         let ticker = Arc::new(Ticker::default());
         let thread = thread::Builder::new().name("plugin-clock".into()).spawn({
-            let (ticker, engine) = (ticker.clone(), engine.clone());
+            let ticker = ticker.clone();
+            let engine = engine.clone();
             move || {
                 pin_to(Half::Clock);
                 ticker.run(&engine);

@@ -30,7 +30,9 @@ pub(crate) struct Environment {
 impl Environment {
     /// Runs work that no request waits for, on the current worker if there is one.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let current = Handle::try_current().ok().filter(|_| !threads::is_slow());
-        self.background.spawn_on(work, current.as_ref().unwrap_or(&self.runtime));
+        match Handle::try_current() {
+            Ok(current) if !threads::is_slow() => self.background.spawn_on(work, &current),
+            _ => self.background.spawn_on(work, &self.runtime),
+        };
     }
 }

@@ -74,7 +74,8 @@ impl Kv {
         if key.len() > MAX_KEY || value.len() > MAX_VALUE {
             return Err(KvError::TooLarge);
         }
-        let (now, mut inner) = (self.clock.monotonic(), self.inner.lock());
+        let now = self.clock.monotonic();
+        let mut inner = self.inner.lock();
         if if_absent && inner.entries.get(&key).is_some_and(|entry| entry.is_live(now)) {
             return Ok(false);
         }
@@ -91,7 +92,8 @@ impl Kv {
         if key.len() > MAX_KEY {
             return Err(KvError::TooLarge);
         }
-        let (now, mut inner) = (self.clock.monotonic(), self.inner.lock());
+        let now = self.clock.monotonic();
+        let mut inner = self.inner.lock();
         match inner.entries.get_mut(&key).filter(|entry| entry.is_live(now)) {
             Some(Entry { value: Value::Counter(n), .. }) => {
                 // Keep the original expiry, so a per-minute counter ends with its minute.

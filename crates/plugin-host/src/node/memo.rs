@@ -64,7 +64,8 @@ impl Generations {
     fn insert(&mut self, key: String, entry: Entry) {
         let size = key.len() + entry.value.len();
         if self.young.len() >= MAX_KEYS || self.bytes + size > self.max_bytes / 2 {
-            (self.old, self.bytes) = (std::mem::take(&mut self.young), 0);
+            self.old = std::mem::take(&mut self.young);
+            self.bytes = 0;
         }
         self.bytes += size;
         self.young.insert(key, entry);
@@ -77,7 +78,9 @@ mod tests {
 
     #[test]
     fn a_flood_of_keys_evicts_only_unused_entries() {
-        let (memo, now, later) = (Memo::new(16 << 20), Duration::ZERO, Duration::from_secs(1));
+        let memo = Memo::new(16 << 20);
+        let now = Duration::ZERO;
+        let later = Duration::from_secs(1);
         memo.set("hot".into(), "1".into(), later);
         memo.set("cold".into(), "2".into(), later);
         for n in 0..3 * MAX_KEYS {

@@ -129,7 +129,8 @@ impl Shared {
     }
 
     fn calls(&self, hook: Hook) -> &(IntCounter, Histogram) {
-        let (metrics, labels) = (&self.env.metrics, || [self.name.as_str(), hook.label()]);
+        let metrics = &self.env.metrics;
+        let labels = || [self.name.as_str(), hook.label()];
         self.calls[hook as usize].get_or_init(|| {
             (metrics.calls.with_label_values(&labels()), metrics.latency.with_label_values(&labels()))
         })

@@ -69,7 +69,10 @@ pub(super) fn component_digest(manifest: &[u8]) -> Result<Digest, RemoteError> {
     let manifest: Value =
         serde_json::from_slice(manifest).map_err(|_| RemoteError::Protocol("a manifest that is not JSON"))?;
     let mut layers = manifest["layers"].as_array().into_iter().flatten().filter(|layer| is_wasm(layer));
-    let (Some(layer), None) = (layers.next(), layers.next()) else { return Err(RemoteError::NotAnArtifact) };
+    let layer = layers.next().ok_or(RemoteError::NotAnArtifact)?;
+    if layers.next().is_some() {
+        return Err(RemoteError::NotAnArtifact);
+    }
     let digest = layer["digest"].as_str().and_then(Digest::parse_prefixed);
     digest.ok_or(RemoteError::Protocol("a layer without a SHA-256 digest"))
 }

@@ -16,8 +16,10 @@ pub(super) enum Challenge {
 impl Challenge {
     /// The supported challenge in a response. Bearer is preferred, since it also allows anonymous access.
     pub(super) fn find(headers: &HeaderMap) -> Option<Challenge> {
-        let (mut has_basic, mut in_bearer) = (false, false);
-        let (mut realm, mut service) = (None, None);
+        let mut has_basic = false;
+        let mut in_bearer = false;
+        let mut realm = None;
+        let mut service = None;
         let values = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
         for element in values.flat_map(elements) {
             let (before, value) = element.split_once('=').unwrap_or((element.as_str(), ""));
@@ -42,8 +44,10 @@ impl Challenge {
 
 /// Splits a header at the commas outside quoted strings, and removes the quoting.
 fn elements(header: &str) -> Vec<String> {
-    let (mut elements, mut current) = (Vec::new(), String::new());
-    let (mut chars, mut is_quoted) = (header.chars(), false);
+    let mut elements = Vec::new();
+    let mut current = String::new();
+    let mut chars = header.chars();
+    let mut is_quoted = false;
     while let Some(c) = chars.next() {
         match c {
             '"' => is_quoted = !is_quoted,

@@ -182,7 +182,8 @@ impl Session {
 /// Requests `/v2/`, and returns the URL that responded. A loopback registry may use either scheme.
 async fn ping(client: &Transport, host: &str) -> Result<(Url, Response<Bytes>), RemoteError> {
     let base = |scheme: &str| Url::parse(&format!("{scheme}://{host}/v2/")).map_err(RemoteError::Url);
-    let (plain, secure) = (base("http")?, base("https")?);
+    let plain = base("http")?;
+    let secure = base("https")?;
     if transport::is_loopback(&plain) {
         let request = transport::request(Method::GET, &plain, Bytes::new())?;
         // A TLS port responds to plain HTTP with 400, or closes the connection.

@@ -30,9 +30,8 @@ pub(crate) fn interface(import: &str) -> Option<&str> {
 pub(crate) fn link(linker: &mut Linker<State>, component: &Component) -> wasmtime::Result<()> {
     let engine = component.engine();
     for (import, item) in component.component_type().imports(engine) {
-        let (Some(interface), ComponentItem::ComponentInstance(items)) = (interface(import), item.ty) else {
-            continue;
-        };
+        let Some(interface) = interface(import) else { continue };
+        let ComponentItem::ComponentInstance(items) = item.ty else { continue };
         let mut instance = linker.instance(import)?;
         for (name, item) in items.exports(engine) {
             match item.ty {

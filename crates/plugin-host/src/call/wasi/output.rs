@@ -22,7 +22,8 @@ pub(crate) fn flush(state: &mut State) {
     if state.wasi.stdout.is_empty() && state.wasi.stderr.is_empty() {
         return;
     }
-    let (stdout, stderr) = (std::mem::take(&mut state.wasi.stdout), std::mem::take(&mut state.wasi.stderr));
+    let stdout = std::mem::take(&mut state.wasi.stdout);
+    let stderr = std::mem::take(&mut state.wasi.stderr);
     for (level, bytes) in [(Level::Info, stdout), (Level::Warn, stderr)] {
         for line in String::from_utf8_lossy(&bytes).lines().filter(|line| !line.trim().is_empty()) {
             Host::write(state, level, line.to_owned());

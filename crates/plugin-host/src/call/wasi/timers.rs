@@ -40,8 +40,8 @@ pub(super) fn define(linker: &mut LinkerInstance<'_, State>, name: &str) -> wasm
 /// Waits for the first of the pollables, and returns the indexes of those that are ready.
 async fn poll(state: &mut State, all: Vec<Pollable>) -> wasmtime::Result<Vec<u32>> {
     let deadlines: Vec<_> = all.iter().map(|pollable| state.wasi.deadline(pollable)).collect();
-    let (first, now) =
-        (deadlines.iter().copied().min().unwrap_or_default(), state.shared.env.clock.monotonic());
+    let first = deadlines.iter().copied().min().unwrap_or_default();
+    let now = state.shared.env.clock.monotonic();
     if first > now {
         state.sleep_for(first - now).await?;
     }
