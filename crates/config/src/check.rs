@@ -43,9 +43,14 @@ pub fn check_all<T: ConfigSpec>(path: &Path, expand: bool) -> CheckResult<T> {
     let mut parsed = match document::parse::<T>(path, expand) {
         Ok(parsed) => parsed,
         Err(error) => {
-            let (environment_errors, warnings, positions, paths) = Default::default();
-            let errors = vec![error];
-            return CheckResult { config: None, errors, environment_errors, warnings, positions, paths };
+            return CheckResult {
+                config: None,
+                errors: vec![error],
+                environment_errors: Vec::new(),
+                warnings: Vec::new(),
+                positions: Positions::default(),
+                paths: Vec::new(),
+            };
         }
     };
     // Taken before expansion: a secret that comes from a variable is not in the file.

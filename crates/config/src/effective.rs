@@ -66,8 +66,16 @@ pub fn redacted<T: ConfigSpec>(config: &T) -> Json {
 fn redact_all(value: &mut Json) {
     match value {
         Json::Null => {}
-        Json::Object(fields) => fields.values_mut().for_each(redact_all),
-        Json::Array(items) => items.iter_mut().for_each(redact_all),
+        Json::Object(fields) => {
+            for field in fields.values_mut() {
+                redact_all(field);
+            }
+        }
+        Json::Array(items) => {
+            for item in items {
+                redact_all(item);
+            }
+        }
         _ => *value = Secret::SHOWN.into(),
     }
 }
@@ -75,8 +83,16 @@ fn redact_all(value: &mut Json) {
 /// Redacts the userinfo and the query of every URL.
 pub fn redact_urls(value: &mut Json) {
     match value {
-        Json::Object(fields) => fields.values_mut().for_each(redact_urls),
-        Json::Array(items) => items.iter_mut().for_each(redact_urls),
+        Json::Object(fields) => {
+            for field in fields.values_mut() {
+                redact_urls(field);
+            }
+        }
+        Json::Array(items) => {
+            for item in items {
+                redact_urls(item);
+            }
+        }
         Json::String(text) => {
             let Some((scheme, rest)) = text.split_once("://") else { return };
             let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());

@@ -191,7 +191,9 @@ fn typed(text: String, is_plain: bool, schema: &Json) -> Value {
     if takes("string") {
         return Value::String(text);
     }
-    if let Some(flag) = scalars::boolean(&text).filter(|_| takes("boolean")) {
+    if let Some(flag) = scalars::boolean(&text)
+        && takes("boolean")
+    {
         return flag.into();
     }
     if takes("array") {

@@ -23,7 +23,8 @@ pub(crate) const KEY: &str = "include";
 pub(crate) fn take(file: &mut File) -> Result<Vec<PathBuf>, ConfigError> {
     let named = take_entries(file);
     let dir = file.path.parent().unwrap_or(Path::new(""));
-    let (mut paths, mut seen) = (Vec::new(), HashSet::new());
+    let mut paths = Vec::new();
+    let mut seen = HashSet::new();
     for (at, name) in named.iter().enumerate() {
         let Some(name) = name.as_str() else {
             return Err(file_error(file, "include: expected a file or a directory, or a list of them"));

@@ -227,7 +227,8 @@ pub(crate) fn strings<'v>(root: &'v Json, wanted: &dyn Fn(&str, &str) -> bool) -
 
 /// Like [`strings`], for whatever `pick` returns for a scalar.
 pub(crate) fn scalars<'v, T>(root: &'v Json, pick: impl Fn(&str, &'v Json) -> Option<T>) -> Vec<(String, T)> {
-    let (mut found, mut pending) = (Vec::new(), vec![(String::new(), root)]);
+    let mut found = Vec::new();
+    let mut pending = vec![(String::new(), root)];
     while let Some((key, value)) = pending.pop() {
         match value {
             Json::Object(fields) => {

@@ -76,7 +76,8 @@ impl LineIndex {
                 };
                 let content = item.filter(|item| !item.is_empty()).unwrap_or(rest);
                 let position = Position { line: number, column: line.len() - content.len() + 1 };
-                let (parent, id) = (open.last().map_or(0, |top| top.id), entries.len() + 1);
+                let parent = open.last().map_or(0, |top| top.id);
+                let id = entries.len() + 1;
                 let entry = entries.entry((parent, step)).and_modify(|entry| {
                     entry.duplicate.get_or_insert(position);
                 });
@@ -102,7 +103,7 @@ impl LineIndex {
     /// The second position of a key that is written twice.
     pub(crate) fn duplicate(&self, path: &str) -> Option<Position> {
         let (entry, is_whole) = self.follow(path);
-        entry.filter(|_| is_whole)?.duplicate
+        if is_whole { entry?.duplicate } else { None }
     }
 
     /// The last entry on a path, and whether it is the end of the path.

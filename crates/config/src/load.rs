@@ -78,8 +78,8 @@ impl Overrides {
         flags: Option<&Flags<T>>,
     ) -> Result<Overrides, ConfigError> {
         let mut overrides = Overrides::default();
-        let (all, typed) =
-            (keys::of::<T>(), |key: &Key| flags.map(|flags| from_flags(flags, key)).unwrap_or_default());
+        let all = keys::of::<T>();
+        let typed = |key: &Key| flags.map(|flags| from_flags(flags, key)).unwrap_or_default();
         let is_alternative = |key: &&Key| T::ALTERNATIVES.contains(&key.path.as_str());
         let is_chosen = all.iter().filter(is_alternative).flat_map(typed).any(|flag| !flag.text().is_empty());
         for key in all {
@@ -118,8 +118,11 @@ impl Overrides {
         root: &Value,
         positions: &Positions,
     ) -> Result<T, ConfigError> {
-        let file_of =
-            |key: &str| positions.file_of(key).filter(|_| !self.keys.iter().any(|other| other == key));
+        let file_of = |key: &str| {
+            let file = positions.file_of(key)?;
+            let is_overridden = self.keys.iter().any(|other| other == key);
+            if is_overridden { None } else { Some(file) }
+        };
         Ok(finish::<T>(root, file_of).map_err(|e| located(e.invalid, positions))?.0)
     }
 }

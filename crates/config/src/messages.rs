@@ -206,8 +206,11 @@ mod tests {
 
     impl Default for Root {
         fn default() -> Self {
-            let (timeout, kind) = (HumanDuration::secs(1), Kind::Http);
-            let (domains, items, named) = (Vec::new(), Vec::new(), BTreeMap::new());
+            let timeout = HumanDuration::secs(1);
+            let kind = Kind::Http;
+            let domains = Vec::new();
+            let items = Vec::new();
+            let named = BTreeMap::new();
             Root { number: 64, yes: true, timeout, kind, domains, items, named }
         }
     }

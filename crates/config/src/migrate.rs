@@ -50,7 +50,9 @@ pub fn migrated<T: ConfigSpec>(path: &Path) -> Result<MigratedFile, ConfigError>
     let mut file = File::parse::<T>(path, &context)?;
     // Included files are migrated one by one.
     let included = keys::take(&mut file.root, include::KEY);
-    let (renamed, mut omitted, mut root) = (file.renamed.clone(), file.warnings.clone(), file.root.clone());
+    let renamed = file.renamed.clone();
+    let mut omitted = file.warnings.clone();
+    let mut root = file.root.clone();
     let parsed = Document { files: vec![file], schema: context.schema };
     let positions = parsed.positions();
     let (removals, keyless) = find_removals::<T>(&positions, &parsed);
@@ -71,7 +73,10 @@ pub fn migrated<T: ConfigSpec>(path: &Path) -> Result<MigratedFile, ConfigError>
 
 /// Removes the invalid settings that are harmless. Returns their errors, and the errors of those that stay.
 fn drop_harmless(root: &mut Value, removals: Vec<Removal>) -> (Vec<ConfigError>, Vec<ConfigError>) {
-    let (mut dropped, mut kept, mut stays, mut to_remove) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let mut dropped = Vec::new();
+    let mut kept = Vec::new();
+    let mut stays = Vec::new();
+    let mut to_remove = Vec::new();
     for Removal { key, error, is_unknown_key, caused_by } in removals {
         let value = keys::lookup(root, &key).unwrap_or(&Value::Null);
         // It may become valid once its reference is expanded, or the key that it depends on is fixed.

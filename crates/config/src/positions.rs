@@ -78,7 +78,8 @@ impl Positions {
         let value = keys::lookup(&resolved.source.root, &resolved.key).and_then(Value::as_str);
         // Errors about secrets already include this hint. serde does not preserve their type.
         let has_hint = message.contains(&UnexpandedSecret.to_string());
-        if let Some(reference) = value.and_then(reference_in).map(crate::expand::shown).filter(|_| !has_hint)
+        if let Some(reference) = value.and_then(reference_in).map(crate::expand::shown)
+            && !has_hint
         {
             message += &format!(" ({reference} is not expanded without --config.expand-env)");
         }
@@ -134,14 +135,16 @@ impl Positions {
             }
             written.push_str(name);
             let Some(mut index) = index else { continue };
-            // Lists from several files are concatenated.
-            for (file, list) in candidates.clone().into_iter().filter(|_| is_present) {
-                let items = list.as_sequence().map_or(&[][..], Vec::as_slice);
-                if let Some(item) = items.get(index) {
-                    candidates = vec![(file, item)];
-                    break;
+            if is_present {
+                // Lists from several files are concatenated.
+                for (file, list) in candidates.clone() {
+                    let items = list.as_sequence().map_or(&[][..], Vec::as_slice);
+                    if let Some(item) = items.get(index) {
+                        candidates = vec![(file, item)];
+                        break;
+                    }
+                    index -= items.len();
                 }
-                index -= items.len();
             }
             written.push_str(&format!("[{index}]"));
         }

@@ -127,7 +127,8 @@ mod tests {
             .unwrap();
         let [written, expanded] =
             [false, true].map(|expand| File::parse::<Any>(&path, &Context::new::<Any>(expand)).unwrap());
-        let (as_written, missing) = (unexpanded(&written), unset(&expanded));
+        let as_written = unexpanded(&written);
+        let missing = unset(&expanded);
         assert!(
             as_written.len() == 1 && as_written[0].contains(":3:5: keys[0].key: ${PIKO_TEST_NONE} is not")
         );

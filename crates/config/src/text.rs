@@ -39,7 +39,8 @@ pub fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, Con
     let mut root = yaml::parse(text, budget).map_err(|e| match e {
         yaml::Error::Limit(limit, at) => file_error(at, limit.to_string()),
         yaml::Error::Syntax(e) => {
-            let (message, at) = (without_location(&e), yaml::position_of(&e));
+            let message = without_location(&e);
+            let at = yaml::position_of(&e);
             if let Some(key) = duplicate_key(&message) {
                 // The parser only reports where the mapping begins.
                 let at = LineIndex::of(text).duplicate(&key).or(at);

@@ -189,7 +189,10 @@ fn empty_auth_keys(json: &Json, keys: &[Key], origin: impl Fn(&Key) -> Option<St
     let describe = |key: &Key| {
         let port = token_key_owner(&key.path)?;
         let is_open = !AUTH_KEYS.iter().any(|auth_key| given(&format!("{port}.auth.{auth_key}")));
-        let origin = origin(key).filter(|_| is_open)?;
+        if !is_open {
+            return None;
+        }
+        let origin = origin(key)?;
         Some(format!("{}: is empty ({origin}), so the {port} port does not require a token", key.path))
     };
     keys.iter().filter_map(describe).collect()

@@ -16,7 +16,10 @@ pub(crate) fn translate(
     warnings: &mut Vec<(String, String)>,
 ) -> Result<(), Invalid> {
     let has = |name: &str| !schema["properties"][name].is_null();
-    if let Some(enabled) = as_bool(value).filter(|_| key.ends_with("access_log") && has("disable")) {
+    if let Some(enabled) = as_bool(value)
+        && key.ends_with("access_log")
+        && has("disable")
+    {
         *value = Mapping::from_iter([("disable".into(), (!enabled).into())]).into();
     }
     match value {

@@ -55,7 +55,8 @@ impl File {
         let mut text = text::read_within(path, &context.budget)?;
         let file_error = |at, message| ConfigError::File { path: path.clone(), at, message };
         let foreign = |tool: Tool| {
-            let (name, path) = (tool.name(), path.display());
+            let name = tool.name();
+            let path = path.display();
             file_error(
                 None,
                 format!("this is a configuration file for {name}; `piko migrate {path}` translates it"),

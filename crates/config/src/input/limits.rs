@@ -63,7 +63,8 @@ fn add(used: &Cell<usize>, more: usize, max: usize, error: Exceeded) -> Result<(
 /// The parser tokenizes all input before it reports anything, and takes time in proportion to the number of
 /// open brackets for each token. This scan only estimates; the exact limits apply while the values are built.
 pub(crate) fn prescan(text: &str) -> Result<(), (usize, Exceeded)> {
-    let (mut depth, mut values) = (0_usize, 0_usize);
+    let mut depth = 0_usize;
+    let mut values = 0_usize;
     // The indentation of the line that opened a block scalar.
     let mut block = None;
     for (number, line) in (1..).zip(text.lines()) {
@@ -74,7 +75,8 @@ pub(crate) fn prescan(text: &str) -> Result<(), (usize, Exceeded)> {
         let code = line.trim_end().trim_end_matches(['-', '+']);
         block = (depth == 0 && (code.ends_with(" |") || code.ends_with(" >"))).then_some(indent);
         // `last` skips blanks, `previous` does not.
-        let (mut previous, mut last) = (b' ', b',');
+        let mut previous = b' ';
+        let mut last = b',';
         let mut bytes = line.bytes().peekable();
         while let Some(byte) = bytes.next() {
             match byte {
@@ -86,7 +88,10 @@ pub(crate) fn prescan(text: &str) -> Result<(), (usize, Exceeded)> {
                         }
                     }
                 }
-                b'[' | b'{' => (depth, values) = (depth + 1, values + 1),
+                b'[' | b'{' => {
+                    depth += 1;
+                    values += 1;
+                }
                 b']' | b'}' => depth = depth.saturating_sub(1),
                 b',' if depth > 0 => values += 1,
                 b'-' | b'?' | b':' if depth == 0 && bytes.peek().is_none_or(|next| *next == b' ') => {

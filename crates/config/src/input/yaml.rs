@@ -44,7 +44,8 @@ pub(crate) fn parse(text: &str, budget: &Budget) -> Result<Value, Error> {
 
 /// Parses JSON, which the YAML parser reads slowly and not in every spelling. Returns `None` for other text.
 pub(crate) fn parse_json(text: &str, budget: &Budget) -> Option<Result<Value, Exceeded>> {
-    let (exceeded, mut json) = (Cell::new(None), serde_json::Deserializer::from_str(text));
+    let exceeded = Cell::new(None);
+    let mut json = serde_json::Deserializer::from_str(text);
     match (Builder { budget, exceeded: &exceeded, depth: 0 }).deserialize(&mut json) {
         Ok(root) => json.end().ok().map(|()| Ok(root)),
         Err(_) => exceeded.get().map(Err),
@@ -178,7 +179,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        let (nested, mut items) = (self.nested()?, Vec::new());
+        let nested = self.nested()?;
+        let mut items = Vec::new();
         while let Some(item) = access.next_element_seed(nested)? {
             items.push(item);
         }
@@ -186,7 +188,8 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        let (nested, mut fields) = (self.nested()?, Mapping::new());
+        let nested = self.nested()?;
+        let mut fields = Mapping::new();
         while let Some(key) = access.next_key::<String>()? {
             self.check(self.budget.add_text(&key))?;
             self.check(if fields.len() < MAX_KEYS { Ok(()) } else { Err(Exceeded::Keys) })?;

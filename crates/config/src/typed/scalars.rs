@@ -31,7 +31,11 @@ pub(crate) fn coerce(value: &mut Value, schema: &Json) {
                 NO_IMPLICIT_DEFAULT.contains(&name) || !means_default(value, schema)
             });
         }
-        Value::Sequence(items) => items.iter_mut().for_each(|item| coerce(item, &schema["items"])),
+        Value::Sequence(items) => {
+            for item in items {
+                coerce(item, &schema["items"]);
+            }
+        }
         Value::Null => {}
         Value::Number(number) if takes("integer") && !number.is_f64() => {}
         Value::String(text) if takes("integer") && !takes("string") => {
@@ -42,7 +46,9 @@ pub(crate) fn coerce(value: &mut Value, schema: &Json) {
         Value::String(_) if !takes("boolean") => {}
         _ => {
             let Some(text) = yaml::scalar_text(value) else { return };
-            if let Some(flag) = boolean(&text).filter(|_| takes("boolean")) {
+            if let Some(flag) = boolean(&text)
+                && takes("boolean")
+            {
                 *value = flag.into();
             } else if takes("string") && !(takes("integer") && value.is_bool()) {
                 *value = text.into();
