@@ -187,7 +187,8 @@ impl Agent {
 
     /// Publishes a service under the first label of a host that does not move to the nodes.
     pub(crate) fn listen_on_label(&mut self, host: &str, service: &Service) {
-        let (label, shown) = (first_label(host), clip(host));
+        let label = first_label(host);
+        let shown = clip(host);
         if label.is_empty() || label.contains('*') {
             let hint = "an endpoint needs a name; `*.NAME` listens on every name below that one";
             return self.note(format!("{shown}: is not published: {hint}"));

@@ -122,7 +122,8 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
     // cloudflared applies `originRequest` only to `ingress`, and its flags only to `url`.
     let has_rules = file.has("ingress");
     let request = file.section("originRequest");
-    let (of_rules, of_url) = (Origin::of_request(&request), Origin::of(&file, FLAGS));
+    let of_rules = Origin::of_request(&request);
+    let of_url = Origin::of(&file, FLAGS);
     let (defaults, ignored) = match has_rules {
         true => (of_rules, FLAGS.map(|key| file.has(key).then(|| file.key(key)))),
         false => (of_url, REQUEST_KEYS.map(|key| request.has(key).then(|| request.key(key)))),
@@ -133,7 +134,8 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
             if has_rules { "with" } else { "without" }
         ));
     }
-    let (url, host) = (file.text("url"), file.text("hostname"));
+    let url = file.text("url");
+    let host = file.text("hostname");
     let url = url.map(|url| if url.contains("://") { url } else { format!("http://{url}") });
     let url = url.or_else(|| Some(format!("unix:{}", file.text("unix-socket")?)));
     match (file.list("ingress"), url) {
@@ -154,7 +156,8 @@ pub(crate) fn translate(root: &Value, agent: &mut Agent) {
 }
 
 fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut Agent) {
-    let (mut all_paths, mut some_paths) = (Rules::default(), Rules::default());
+    let mut all_paths = Rules::default();
+    let mut some_paths = Rules::default();
     // The host patterns and names of the rules that are not translated.
     let mut dropped = Vec::<(String, String)>::new();
     let mut sites = Sites::default();
@@ -179,7 +182,7 @@ fn translate_rules(rules: &[Value], tunnel: &str, defaults: &Origin, agent: &mut
         let target = service.clone().map(Target::Service);
         let target = target.or(status.map(Target::Status));
         if let Some(pattern) = rule.text("path").filter(|path| !EVERY_PATH.contains(&path.as_str())) {
-            let path = route_path(&pattern).filter(|_| !host.contains('*'));
+            let path = if host.contains('*') { None } else { route_path(&pattern) };
             if status.is_some() || path.is_none() || target.is_none() {
                 dropped.push((host.clone(), rule.name().to_owned()));
             }

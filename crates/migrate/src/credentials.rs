@@ -15,12 +15,14 @@ pub(crate) fn withhold(endpoint: &mut Value) -> bool {
     let actions = endpoint.get_mut("headers").into_iter().flat_map(values).flat_map(values);
     let mut found = false;
     for (name, value) in actions.filter_map(Value::as_mapping_mut).flatten() {
-        let (name, text) = (name.as_str().unwrap_or_default(), value.as_str().unwrap_or_default());
+        let name = name.as_str().unwrap_or_default();
+        let text = value.as_str().unwrap_or_default();
         let is_random = |word: &str| word.len() >= 16 && word.contains(|c: char| c.is_ascii_digit());
         if CREDENTIALS.iter().any(|part| name.contains(part))
             || text.split(|c: char| !c.is_ascii_alphanumeric()).any(is_random)
         {
-            (*value, found) = (WITHHELD.into(), true);
+            *value = WITHHELD.into();
+            found = true;
         }
     }
     found

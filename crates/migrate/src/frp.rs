@@ -89,7 +89,8 @@ fn is_encrypted(root: &Value) -> bool {
     let is_on = |value: &Value| flag(value) == Some(true);
     let encrypts =
         |proxy: &Value| is_on(&proxy["transport"]["useEncryption"]) || is_on(&proxy["use_encryption"]);
-    let (transport, tls) = (&root["transport"], &root["transport"]["tls"]);
+    let transport = &root["transport"];
+    let tls = &root["transport"]["tls"];
     let files =
         [&tls["certFile"], &tls["trustedCaFile"], &root["tls_cert_file"], &root["tls_trusted_ca_file"]];
     flag(&tls["enable"]).or(flag(&root["tls_enable"])) != Some(false)
@@ -134,7 +135,11 @@ fn translate_proxy(
     let backend = match frp_plugin::backend(proxy, &mut headers, agent) {
         Ok(backend) => backend,
         Err(why) => {
-            hosts.iter().filter(|_| kind == "http").for_each(|host| agent.drop_route(host, proxy.name()));
+            if kind == "http" {
+                for host in &hosts {
+                    agent.drop_route(host, proxy.name());
+                }
+            }
             return skip(agent, &why);
         }
     };
@@ -143,12 +148,13 @@ fn translate_proxy(
         transport.take("bandwidthLimit", bandwidth).or_else(|| proxy.take("bandwidth_limit", bandwidth));
     let proxy_protocol = || transport.text(PROXY_PROTOCOL).or_else(|| proxy.text(PROXY_PROTOCOL));
     let http = |service: Service, agent: &mut Agent| {
-        let (login, host) = (frp_plugin::basic_auth(proxy), proxy.text("hostHeaderRewrite"));
+        let login = frp_plugin::basic_auth(proxy);
+        let host = proxy.text("hostHeaderRewrite");
         if login.is_some() && service.has("basic_auth") {
             agent.protection(proxy.name(), "has two basic-auth checks, and a listener has one");
         }
         frp_plugin::header_rules(proxy, &mut headers);
-        let host = host.filter(|_| !service.has("host_header"));
+        let host = if service.has("host_header") { None } else { host };
         let service = service.with("host_header", host).with("basic_auth", login);
         let service = headers.apply(service, agent).with_node_key("bandwidth", limit.clone());
         publish_http(proxy, &name, &hosts, &service, sites, agent);
@@ -235,7 +241,9 @@ fn translate_proxy(
             return skip(agent, hint);
         }
         ("http" | "tcp" | "udp", _) => {
-            hosts.iter().for_each(|host| agent.drop_route(host, proxy.name()));
+            for host in &hosts {
+                agent.drop_route(host, proxy.name());
+            }
             return skip(agent, "its plugin has no equivalent for this type");
         }
         (other, _) => {

@@ -16,7 +16,11 @@ const KEYS: &str = "addr allowPorts annotations assetsDir auth bandwidthLimit ba
 /// Renames keys to their documented spelling. Of two spellings in one mapping, the other is left over as unknown.
 pub(crate) fn normalize(value: &mut Value) {
     match value {
-        Value::Sequence(items) => items.iter_mut().for_each(normalize),
+        Value::Sequence(items) => {
+            for item in items {
+                normalize(item);
+            }
+        }
         Value::Mapping(fields) => {
             let spelling = |key: &Value| {
                 let key = key.as_str()?;

@@ -20,7 +20,8 @@ pub(crate) enum Backend {
 
 /// The backend of a proxy, or the reason why it has no equivalent.
 pub(crate) fn backend(proxy: &Section, headers: &mut Headers, agent: &mut Agent) -> Result<Backend, String> {
-    let (ip, port) = (proxy.text("localIP"), proxy.text("localPort"));
+    let ip = proxy.text("localIP");
+    let port = proxy.text("localPort");
     // frp ignores the port of a proxy that has a plugin.
     if !proxy.has("plugin") {
         let port = port.ok_or("it has no localPort")?;
@@ -42,7 +43,8 @@ pub(crate) fn backend(proxy: &Section, headers: &mut Headers, agent: &mut Agent)
             Backend::Http(service.with("basic_auth", basic_auth(&plugin)))
         }
         "http2http" | "https2http" | "http2https" | "https2https" => {
-            let (addr, is_https) = (required("localAddr")?, kind.ends_with('s'));
+            let addr = required("localAddr")?;
+            let is_https = kind.ends_with('s');
             let service = Service::http(format!("http{}://{addr}", if is_https { "s" } else { "" }));
             let tls = is_https.then(|| agent.unverified_tls(plugin.name(), "frp", &addr)).flatten();
             header_rules(&plugin, headers);

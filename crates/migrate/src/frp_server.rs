@@ -65,8 +65,8 @@ fn addresses(file: &Section, node: &mut Value, report: &mut Agent) {
     let port = |key: &'static str, old: &'static str| either(file, key, old).filter(|port| port != "0");
     let ip = either(file, "bindAddr", "bind_addr").unwrap_or_default();
     let proxy_ip = either(file, "proxyBindAddr", "proxy_bind_addr").unwrap_or_else(|| ip.clone());
-    let (http, https) =
-        (port("vhostHTTPPort", "vhost_http_port"), port("vhostHTTPSPort", "vhost_https_port"));
+    let http = port("vhostHTTPPort", "vhost_http_port");
+    let https = port("vhostHTTPSPort", "vhost_https_port");
     let mut upstream = port("bindPort", "bind_port").unwrap_or_else(|| "7000".into());
     if http.iter().chain(&https).any(|port| *port == upstream) {
         report.note("bindPort: agents share the proxy's TLS port only with `proxy.agent_host`");

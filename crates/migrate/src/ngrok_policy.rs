@@ -77,7 +77,8 @@ impl Policy {
     fn add_rule(&mut self, value: &Value, side: Side, name: &str, agent: &mut Agent) {
         let rule = Section::new(value, format!("{name}."));
         rule.ignore(&["name"]);
-        let (conditions, actions) = (rule.texts("expressions"), rule.list("actions"));
+        let conditions = rule.texts("expressions");
+        let actions = rule.list("actions");
         if actions.is_empty() {
             return agent.protection(name, section::UNTRANSLATED);
         }
@@ -186,7 +187,8 @@ impl Policy {
         let url = config.text("url").unwrap_or_default();
         let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
         let endpoint = host.and_then(|host| internal_endpoint(host.trim_end_matches('/')));
-        let (Some(path), Some(endpoint)) = (path, endpoint) else { return false };
+        let Some(path) = path else { return false };
+        let Some(endpoint) = endpoint else { return false };
         if path != ROOT {
             agent.note(format!("{name}: {WHOLE_SEGMENTS}"));
         }

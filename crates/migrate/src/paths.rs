@@ -124,7 +124,8 @@ pub(crate) fn combine(rules: Vec<PathRule>, agent: &mut Agent) -> Option<Service
             }
         }
     }
-    let (routes, blocks) = (listener_routes(&rules, &main), node_routes(&rules));
+    let routes = listener_routes(&rules, &main);
+    let blocks = node_routes(&rules);
     Some(main.with("routes", routes).with_node_key("routes", blocks))
 }
 
