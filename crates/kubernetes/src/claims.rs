@@ -80,7 +80,8 @@ impl Claims {
                 || !claims(listener).iter().any(is_new_port)
         });
         let mut next = self.still_wanted(plan);
-        let (mut refused, mut assigned) = (Vec::new(), HashSet::new());
+        let mut refused = Vec::new();
+        let mut assigned = HashSet::new();
         let line_size = |claim: &str, holder: &str| claim.len() + holder.len() + 2;
         let mut usage: HashMap<String, Usage> = HashMap::new();
         for (claim, holder) in &next.0 {
@@ -89,7 +90,8 @@ impl Claims {
         let mut size: usize = usage.values().map(|own| own.size).sum();
         plan.listeners.retain(|listener| {
             let object = &plan.objects[listener.objects[0]];
-            let (claims, holder) = (claims(listener), holder(object));
+            let claims = claims(listener);
+            let holder = holder(object);
             let own = usage.entry(object.namespace.clone()).or_default();
             let new = claims.iter().map(Claim::to_string).filter(|claim| !next.0.contains_key(claim));
             let growth: usize = new.map(|claim| line_size(&claim, &holder)).sum();
@@ -99,20 +101,25 @@ impl Claims {
                 .or_else(|| own.excess(growth))
                 .or_else(|| (growth > 0 && size + growth > max_size).then(|| when_full.into()));
             if let Some(reason) = refusal {
-                listener.objects.iter().for_each(|index| plan.objects[*index].problems.push(reason.clone()));
+                for index in &listener.objects {
+                    plan.objects[*index].problems.push(reason.clone());
+                }
                 let mut closed = listener.clone();
                 closed.found.closed = Some(Closed::Denied(reason));
                 refused.push(closed);
                 return false;
             }
-            (size, own.size, own.listeners) = (size + growth, own.size + growth, own.listeners + 1);
+            size += growth;
+            own.size += growth;
+            own.listeners += 1;
             let first = claims.iter().filter(|claim| assigned.insert(Claim::clone(claim)));
             next.0.extend(first.map(|claim| (claim.to_string(), holder.clone())));
             true
         });
         // They keep their hosts from the namespace's own wildcards.
         for mut listener in refused {
-            let (config, own) = (&mut listener.found.config, &plan.objects[listener.objects[0]].namespace);
+            let config = &mut listener.found.config;
+            let own = &plan.objects[listener.objects[0]].namespace;
             config.hosts.retain(|host| next.conflict(&Claim::Host(normal_host(host)), own).is_none());
             plan.listeners.push(listener);
         }

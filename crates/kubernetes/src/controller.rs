@@ -103,7 +103,8 @@ impl Kubernetes {
     pub fn follow(self, reconciler: &Reconciler) -> LocalBoxFuture<'_, Infallible> {
         // Boxed, so that it is compiled only in this crate.
         Box::pin(async move {
-            let (api, changed) = (&self.api, &Notify::new());
+            let api = &self.api;
+            let changed = &Notify::new();
             let reporter = Reporter::new(api, &self.address, &self.services, &self.ingresses);
             let loops = [
                 self.reconcile_on_changes(reconciler, changed).boxed_local(),
@@ -164,11 +165,13 @@ impl Kubernetes {
 
     /// The watched objects, and why some may be stale. `None` until every first list has succeeded or failed.
     fn cluster(&self) -> Option<(Cluster, Option<String>)> {
-        let (mut cluster, mut outage) = (Cluster { class: self.class.clone(), ..Cluster::default() }, None);
+        let mut cluster = Cluster { class: self.class.clone(), ..Cluster::default() };
+        let mut outage = None;
         for ((services, ingresses), slices) in self.services.iter().zip(&self.ingresses).zip(&self.slices) {
             let namespace = &services.namespace;
-            let (services, ingresses, slices) =
-                (services.snapshot()?, ingresses.snapshot()?, slices.snapshot()?);
+            let services = services.snapshot()?;
+            let ingresses = ingresses.snapshot()?;
+            let slices = slices.snapshot()?;
             let (health, error) = (services.health, services.error).max((ingresses.health, ingresses.error));
             if health >= Health::Unread {
                 cluster.unreadable.insert(namespace.clone(), error.clone().unwrap_or_default());
@@ -181,7 +184,9 @@ impl Kubernetes {
                     );
                 });
             }
-            outage = outage.or(error.filter(|_| health != Health::Denied));
+            if health != Health::Denied {
+                outage = outage.or(error);
+            }
             // Half a namespace would get Events and lose its addresses, although other replicas serve it.
             if health == Health::Unread {
                 continue;
@@ -204,21 +209,20 @@ impl Kubernetes {
 
     /// Fails only while there is nothing to serve or to close.
     fn wanted(&self) -> Result<Option<Wanted>, String> {
-        let (Some((mut cluster, outage)), Some(mut maps)) = (self.cluster(), self.claims.snapshot()) else {
-            return Ok(None);
-        };
+        let Some((mut cluster, outage)) = self.cluster() else { return Ok(None) };
+        let Some(mut maps) = self.claims.snapshot() else { return Ok(None) };
         let mut last = self.record.lock();
-        let all_unreadable = cluster
-            .unreadable
-            .values()
-            .next()
-            .filter(|_| cluster.unreadable.len() == self.services.len())
-            .cloned();
+        let all_unreadable = if cluster.unreadable.len() == self.services.len() {
+            cluster.unreadable.values().next().cloned()
+        } else {
+            None
+        };
         if let (Some(error), None) = (&all_unreadable, &*last) {
             return Err(error.clone());
         }
         let record_error = maps.error.or_else(|| {
-            let (name, namespace) = (claims_name(&self.class), self.api.0.default_namespace());
+            let name = claims_name(&self.class);
+            let namespace = self.api.0.default_namespace();
             let command = format!("kubectl create configmap {name} --namespace {namespace}");
             maps.objects.is_empty().then(|| format!("the record of claims is missing; run `{command}`"))
         });
@@ -257,7 +261,8 @@ impl Kubernetes {
             return Ok(Duration::MAX);
         };
         let held = Claims::read(&record);
-        let (mut granted, mut wait) = (wanted.clone(), Duration::MAX);
+        let mut granted = wanted.clone();
+        let mut wait = Duration::MAX;
         let next = held.assign(&mut granted, claims::MAX_SIZE, RECORD_FULL);
         if next != held {
             let unreadable = ApiError::Other("the record cannot be read".into());
@@ -269,7 +274,8 @@ impl Kubernetes {
                 // Removals and new guards must apply all the same.
                 Err(error) => {
                     warn!(%error, "discovery: failed to record claims");
-                    (granted, wait) = (wanted, RETRY_DELAY);
+                    granted = wanted;
+                    wait = RETRY_DELAY;
                     held.assign(&mut granted, 0, "the agent failed to record the host or port; see its log");
                 }
             }

@@ -79,14 +79,18 @@ struct Write {
 pub(crate) fn reports(plan: &Plan, outcomes: &[Outcome], address: &str) -> Vec<Report> {
     let mut listeners = vec![Vec::new(); plan.objects.len()];
     for (listener, outcome) in plan.listeners.iter().zip(outcomes) {
-        listener.objects.iter().for_each(|index| listeners[*index].push((listener, outcome)));
+        for index in &listener.objects {
+            listeners[*index].push((listener, outcome));
+        }
     }
     plan.objects.iter().zip(listeners).map(|(object, own)| report(object, &own, address)).collect()
 }
 
 fn report(object: &Object, listeners: &[(&Planned, &Outcome)], address: &str) -> Report {
     let mut warnings: BTreeSet<_> = object.problems.iter().cloned().collect();
-    let (mut is_published, mut is_pending, mut ports) = (false, false, Vec::new());
+    let mut is_published = false;
+    let mut is_pending = false;
+    let mut ports = Vec::new();
     for (listener, outcome) in listeners {
         match outcome {
             Outcome::Published(public) => {
@@ -161,7 +165,8 @@ impl<'a> Reporter<'a> {
     }
 
     fn writes(&mut self, plan: &Plan, outcomes: &[Outcome]) -> Vec<Write> {
-        let (mut writes, mut events) = (Vec::new(), Vec::<Write>::new());
+        let mut writes = Vec::new();
+        let mut events = Vec::<Write>::new();
         for (object, report) in plan.objects.iter().zip(reports(plan, outcomes, self.address)) {
             // Behind a backlog, they would only be computed again.
             if writes.len() < CONCURRENCY {

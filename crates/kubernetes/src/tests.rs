@@ -42,7 +42,8 @@ fn translate(objects: &[Value]) -> Plan {
     };
     let backends =
         [backend("a/one", "10.0.1.1"), backend("a/two", "10.0.1.2"), backend("a/headless", "None")];
-    let (mut services, mut ingresses) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut ingresses = Vec::new();
     for (age, mut object) in objects.iter().cloned().chain(backends).enumerate() {
         object["metadata"]["creationTimestamp"] = format!("2026-01-01T00:00:{age:02}Z").into();
         match object["kind"] == "Service" {
@@ -184,10 +185,11 @@ fn unusual_ingresses_are_served_or_explained() {
 
 #[test]
 fn older_object_cannot_be_edited_to_take_a_host() {
-    let (mut held, owner) = (Claims::default(), web("a/s", "a.test"));
+    let mut held = Claims::default();
+    let owner = web("a/s", "a.test");
     assign(&mut held, &[web("b/s", "b.test"), owner.clone()]);
-    let (thief, refused) =
-        (web("b/s", "b.test,A.test."), "Service b/s: host a.test belongs to the namespace a");
+    let thief = web("b/s", "b.test,A.test.");
+    let refused = "Service b/s: host a.test belongs to the namespace a";
     assert_eq!(assign(&mut held, &[thief.clone(), owner.clone()]), ["s.a a.test http://10.0.0.1", refused]);
     let mut mistyped = owner;
     mistyped["metadata"]["annotations"] = json!({"piko/host": "a.test"});
@@ -218,7 +220,8 @@ fn wildcards_ports_and_endpoints_are_claimed_too() {
 
 #[test]
 fn full_record_keeps_its_claims() {
-    let (mut held, objects) = (Claims::default(), [web("b/s", "b.test"), web("a/s", "a.test")]);
+    let mut held = Claims::default();
+    let objects = [web("b/s", "b.test"), web("a/s", "a.test")];
     assign(&mut held, &objects[1..]);
     let mut plan = translate(&objects);
     held.assign(&mut plan, 0, "full");

@@ -95,14 +95,17 @@ impl<K: Kind> Watch<K> {
 
     /// Notifies `changed` of everything but changes to a status.
     pub(crate) async fn run(&self, api: &Api, changed: &Notify) -> Infallible {
-        let (mut backoff, mut failed_at, mut denied_at) = (RETRY, Instant::now(), None::<Instant>);
+        let mut backoff = RETRY;
+        let mut failed_at = Instant::now();
+        let mut denied_at = None::<Instant>;
         loop {
             let Err(error) = self.list_and_watch(api, changed, &mut backoff).await;
             // An expired resource version is routine.
             if !error.is(StatusCode::GONE) {
                 let mut state = self.state.lock();
                 if state.health == Health::Current {
-                    (failed_at, denied_at) = (Instant::now(), None);
+                    failed_at = Instant::now();
+                    denied_at = None;
                 }
                 let is_denied = error.is(StatusCode::FORBIDDEN) || error.is(StatusCode::NOT_FOUND);
                 denied_at = is_denied.then(|| denied_at.unwrap_or_else(Instant::now));
@@ -112,7 +115,8 @@ impl<K: Kind> Watch<K> {
                     _ => Health::Failing,
                 });
                 if state.health != health || state.error.is_none() {
-                    (state.health, state.error) = (health, Some(format!("{}: {error}", K::plural(&()))));
+                    state.health = health;
+                    state.error = Some(format!("{}: {error}", K::plural(&())));
                     changed.notify_one();
                 }
             }
@@ -145,7 +149,9 @@ impl<K: Kind> Watch<K> {
         let mut objects = Objects::new();
         for _ in 0..MAX_OBJECTS / PAGE as usize {
             let page: ObjectList<K> = api.call(self.request.list(&params), MAX_PAGE).await?;
-            page.items.into_iter().try_for_each(|object| insert(&mut objects, object).map(drop))?;
+            for object in page.items {
+                insert(&mut objects, object)?;
+            }
             params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
             if params.continue_token.is_none() {
                 return Ok((objects, page.metadata.resource_version.unwrap_or_default()));

@@ -58,7 +58,8 @@ fn is_ignored(labels: &Labels, name: &str) -> bool {
 /// Parses an object's annotations, and notes those of other controllers that have no effect.
 pub(super) fn parse(kind: ObjectKind, all: &Annotations, notes: &mut Vec<String>) -> Result<Labels, String> {
     let mut labels = Syntax::KUBERNETES.parse(all)?;
-    let (mut guards, mut others) = (Vec::new(), Vec::new());
+    let mut guards = Vec::new();
+    let mut others = Vec::new();
     for (name, value) in all {
         if is_ignored(&labels, name) || (kind == ObjectKind::Service && name == SOURCE_RANGES) {
             continue;

@@ -26,10 +26,12 @@ pub(super) fn listener(
     let cluster_ip = spec.cluster_ip.as_ref().and_then(|ip| ip.parse::<IpAddr>().ok());
     let socket = SocketAddr::new(cluster_ip.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), number);
     let mut labels = labels.clone();
-    match port.app_protocol.as_deref().filter(|_| labels.is_http()) {
-        Some("kubernetes.io/h2c") => labels.set_default("scheme", "h2c"),
-        Some("https" | "kubernetes.io/wss") => labels.set_default("scheme", "https"),
-        _ => {}
+    if labels.is_http() {
+        match port.app_protocol.as_deref() {
+            Some("kubernetes.io/h2c") => labels.set_default("scheme", "h2c"),
+            Some("https" | "kubernetes.io/wss") => labels.set_default("scheme", "https"),
+            _ => {}
+        }
     }
     let mut addr = labels.addr(socket)?;
     if cluster_ip.is_none() {

@@ -40,7 +40,7 @@ pub(super) fn add_all(plan: &mut Plan, cluster: &Cluster) {
         let paths = paths_by_site(ingress, spec, object);
         let labels = labels(ingress, paths.len(), object).map_err(|reason| object.close(reason)).ok();
         let may_guard = labels.as_ref().is_none_or(Labels::has_guard);
-        let labels = labels.filter(|_| !object.is_closed);
+        let labels = if object.is_closed { None } else { labels };
         let endpoint =
             (paths.len() == 1).then(|| Syntax::KUBERNETES.names(ingress.annotations()).endpoint_id);
         for (site, paths) in paths {

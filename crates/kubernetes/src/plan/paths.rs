@@ -25,7 +25,10 @@ pub(super) fn parse(path: &HTTPIngressPath, uses_regex: bool) -> Result<Rule, Ru
         || text.ends_with('$')
         || (!is_literal && text.contains(AMBIGUOUS));
     let kind = if path.path_type == "Exact" { PathType::Exact } else { PathType::Prefix };
-    Rule::new(text, kind).filter(|_| !is_pattern).ok_or_else(|| plain_prefix(text))
+    match Rule::new(text, kind) {
+        Some(rule) if !is_pattern => Ok(rule),
+        _ => Err(plain_prefix(text)),
+    }
 }
 
 /// Ranks a guarded pattern by its last word, so that `/api/v1` does not serve what `/api/.*/admin` guards.

@@ -25,8 +25,11 @@ pub(super) fn add_all(plan: &mut Plan, cluster: &Cluster) {
         let index = plan.add(ObjectKind::Service, &service.metadata, cluster);
         let object = &mut plan.objects[index];
         let all = listeners(cluster, object, service).map_err(|reason| object.close(reason)).ok();
-        let (all, created) =
-            (all.filter(|_| !object.is_closed).unwrap_or_else(|| closed(object, service)), object.created);
+        let all = match all {
+            Some(all) if !object.is_closed => all,
+            _ => closed(object, service),
+        };
+        let created = object.created;
         for mut found in all {
             if found.config.protocol == Protocol::Http {
                 found.host_rule = HostRule::Own;
@@ -45,9 +48,11 @@ fn closed(object: &Object, service: &Service) -> Vec<Discovered> {
         && (!names.hosts.is_empty()
             || service.annotations().get("piko/protocol").is_some_and(|own| own == "http"));
     let listener = |port: &ServicePort| {
-        let (mut config, mut name) = (names.clone(), object.name.clone());
+        let mut config = names.clone();
+        let mut name = object.name.clone();
         if !is_http {
-            (config.protocol, config.udp) = (Protocol::Tcp, transport(port) == "udp");
+            config.protocol = Protocol::Tcp;
+            config.udp = transport(port) == "udp";
             name = port_name(object, port);
         }
         if !is_http && config.hosts.is_empty() && config.remote_port.is_empty() {
@@ -115,7 +120,8 @@ fn listener(
     port: &ServicePort,
     mut labels: Labels,
 ) -> Result<Discovered, String> {
-    let (number, transport) = (port.port, transport(port));
+    let number = port.port;
+    let transport = transport(port);
     labels.set_default("protocol", &transport);
     if transport == "sctp" || (transport == "udp") != (labels.get("protocol") == Some("udp")) {
         return Err(format!(

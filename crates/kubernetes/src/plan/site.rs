@@ -56,7 +56,8 @@ pub(super) fn add(plan: &mut Plan, cluster: &Cluster, site: &Site, mut parts: Ve
     let reason = || object.problems.first().cloned().unwrap_or_else(too_many_paths);
     found.closed = served.is_empty().then(|| Closed::Unavailable(reason()));
     if let Site::Host(host) = site {
-        (found.config.hosts, found.host_rule) = (vec![host.clone()], HostRule::OwnSingleLabel);
+        found.config.hosts = vec![host.clone()];
+        found.host_rule = HostRule::OwnSingleLabel;
         plan.apply_alias(cluster, first.object, &mut found.config);
     }
     let has_address = matches!(site, Site::Host(_)) || !found.config.endpoint_id.contains('.');
@@ -89,12 +90,16 @@ fn decide_host_keys(plan: &mut Plan, cluster: &Cluster, site: &Site, parts: &mut
     };
     let Some(chosen) = parts.iter().filter_map(keys).min_by_key(rank) else { return };
     for part in parts.iter_mut().filter(|part| keys(part).is_some_and(|own| own != chosen)) {
-        part.paths.iter_mut().chain(&mut part.default_backend).for_each(|rule| rule.backend = None);
+        for rule in part.paths.iter_mut().chain(&mut part.default_backend) {
+            rule.backend = None;
+        }
         plan.objects[part.object].problems.push(
             "piko/endpoint, piko/logins and piko/priority apply to a whole host; give all its Ingresses the same".into(),
         );
     }
-    plan.decisions.extend(chosen.filter(|_| matches!(site, Site::Host(_))));
+    if matches!(site, Site::Host(_)) {
+        plan.decisions.extend(chosen);
+    }
 }
 
 /// The rules of all parts, each with its object. Closed paths stay, or a shorter one would serve them unguarded.
@@ -128,7 +133,9 @@ fn merge(plan: &mut Plan, parts: &[Part]) -> Vec<(usize, Rule)> {
                 }
             }
             _ if rules.len() > MAX_PATHS => {
-                parts.iter().for_each(|part| plan.objects[part.object].problems.push(too_many_paths()));
+                for part in parts.iter() {
+                    plan.objects[part.object].problems.push(too_many_paths());
+                }
                 return vec![(object, paths::root())];
             }
             _ => rules.push((object, rule.clone())),
@@ -141,8 +148,10 @@ fn merge(plan: &mut Plan, parts: &[Part]) -> Vec<(usize, Rule)> {
 fn share_keys(plan: &mut Plan, listener: &mut ListenerConfig, rules: &mut [(usize, Rule)]) {
     let all: Vec<_> = rules.iter().filter_map(|(_, rule)| Some(&rule.backend.as_ref()?.config)).collect();
     let Some(first) = all.first() else { return };
-    (listener.addr, listener.logins) = (first.addr.clone(), first.logins.clone());
-    (listener.priority, listener.timeout) = (first.priority, first.timeout);
+    listener.addr = first.addr.clone();
+    listener.logins = first.logins.clone();
+    listener.priority = first.priority;
+    listener.timeout = first.timeout;
     if all.iter().all(|own| own.allow_ips == first.allow_ips) {
         listener.allow_ips.clone_from(&first.allow_ips);
     }

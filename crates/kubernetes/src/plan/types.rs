@@ -100,7 +100,8 @@ impl Plan {
             [&meta.namespace, &meta.name, &meta.uid].map(|text| text.clone().unwrap_or_default());
         let created = meta.creation_timestamp.as_ref().map_or(0, |time| time.0.as_second());
         let unreadable = cluster.unreadable.get(&namespace).or(cluster.unreadable.get(""));
-        let (problems, is_closed) = (Vec::from_iter(unreadable.cloned()), unreadable.is_some());
+        let problems = Vec::from_iter(unreadable.cloned());
+        let is_closed = unreadable.is_some();
         self.objects.push(Object {
             kind,
             namespace,
@@ -117,10 +118,11 @@ impl Plan {
     /// Replaces a generated endpoint with the one that a host under the nodes' domain selects, unless that is another
     /// namespace's.
     pub(super) fn apply_alias(&mut self, cluster: &Cluster, object: usize, config: &mut ListenerConfig) {
+        if cluster.decisions.is_empty() {
+            return;
+        }
         let suffix = format!(".{}", self.objects[object].namespace);
-        for host in
-            config.hosts.iter().filter(|_| !cluster.decisions.is_empty()).map(|host| normal_host(host))
-        {
+        for host in config.hosts.iter().map(|host| normal_host(host)) {
             let names = host.match_indices('.').map(|(at, _)| &host[..at]);
             let mut names = names.filter(|name| !name.contains('.') || name.ends_with(&suffix));
             if let Some(name) = names.find(|name| cluster.decisions.contains(&alias(&host, name)))
