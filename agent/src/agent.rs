@@ -187,7 +187,7 @@ impl Agent {
             tunnels: config.connect.wanted_tunnels(),
             threads,
             grace: config.grace_period.into(),
-            streams: Streams::new(ring.clone().filter(|_| config.inspect.nodes)),
+            streams: Streams::new(if config.inspect.nodes { ring.clone() } else { None }),
             metrics,
             server: config.server.clone(),
             ring,
@@ -216,7 +216,8 @@ impl Agent {
         slot: ThreadSlot,
         placement: Placement,
     ) -> Result<(DialResult, ThreadSlot), AgentError> {
-        let (listeners, streams) = (self.registry.follow(), self.streams.clone());
+        let listeners = self.registry.follow();
+        let streams = self.streams.clone();
         let opening =
             Tunnel::open(self.cluster.clone(), self.settings.clone(), listeners, streams, placement);
         Ok((slot.run(opening).await?, slot))

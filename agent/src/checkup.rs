@@ -119,9 +119,10 @@ pub async fn line(config: &AgentConfig) -> Result<Line, AgentError> {
 #[doc(hidden)]
 pub async fn second_node(connect: &ConnectConfig) -> Result<Option<(NodeId, Option<NodeId>)>, AgentError> {
     let cluster = Cluster::new(connect)?;
-    let Some(_permits) =
-        cluster.connections.spare().zip(cluster.connections.spare()).filter(|_| connect.tunnels > 1)
-    else {
+    if connect.tunnels <= 1 {
+        return Ok(None);
+    }
+    let Some(_permits) = cluster.connections.spare().zip(cluster.connections.spare()) else {
         return Ok(None);
     };
     let first = cluster.dial_serving().await?;

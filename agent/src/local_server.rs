@@ -59,7 +59,8 @@ where
         async move {
             let Some(conn) = Conn::open(accepted, None, LIMITS).await else { return };
             let watch = conn.watch();
-            let (watch, handler) = (&watch, &handler);
+            let watch = &watch;
+            let handler = &handler;
             let service = service_fn(move |request| async move {
                 watch.set(ConnState::Busy);
                 let response = handler(request).await;

@@ -53,16 +53,18 @@ async fn follow_revisions(service: Arc<Service>) {
         let next = service.current();
         if !Arc::ptr_eq(&current, &next) {
             let gone = current.backends().filter(|old| !next.backends().any(|new| Arc::ptr_eq(old, new)));
-            gone.flat_map(|old| old.service.pools())
-                .chain(current.pools())
-                .for_each(|pool| pool.close_idle());
+            for pool in gone.flat_map(|old| old.service.pools()).chain(current.pools()) {
+                pool.close_idle();
+            }
         }
         tasks.shutdown().await;
     }
 }
 
 fn evict_idle(service: &Service, tasks: &mut JoinSet<()>) {
-    service.backends().for_each(|backend| evict_idle(&backend.service, tasks));
+    for backend in service.backends() {
+        evict_idle(&backend.service, tasks);
+    }
     // Listeners may share a pool; a second eviction task is harmless.
     for pool in service.pools() {
         let pool = pool.clone();

@@ -30,7 +30,10 @@ impl Public {
     /// Validates the node's values. They are printed to a terminal, so anything but an HTTP(S) URL is dropped.
     pub(crate) fn from_node(url: Option<&str>, proxy: Option<&str>) -> Public {
         let checked = |text: &str| {
-            let url: ServerUrl = text.parse().ok().filter(|_| text.len() <= MAX_URL)?;
+            if text.len() > MAX_URL {
+                return None;
+            }
+            let url: ServerUrl = text.parse().ok()?;
             let is_web = matches!(url.scheme(), "http" | "https");
             is_web.then(|| url.to_string().trim_end_matches('/').to_owned())
         };

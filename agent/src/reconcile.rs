@@ -57,7 +57,8 @@ impl Reconciler {
     ) -> Reconciler {
         let applied =
             listeners.iter().map(|listener| (listener.endpoint.clone(), listener.clone())).collect();
-        let (defaults, sources) = (defaults(config), Sources::new(config));
+        let defaults = defaults(config);
+        let sources = Sources::new(config);
         sources.export(&factory.metrics);
         Reconciler(Arc::new(Mutex::new(State {
             registry,
@@ -81,7 +82,8 @@ impl Reconciler {
         let new: Vec<_> = file.iter().filter(|listener| is_new(&state.applied, listener)).cloned().collect();
         // The only step that can fail.
         let services = state.factory.all(&new)?;
-        (state.file, state.defaults) = (file, defaults(config));
+        state.file = file;
+        state.defaults = defaults(config);
         Ok(state.apply(services.into_iter().zip(new).collect()))
     }
 
@@ -149,7 +151,8 @@ impl Reconciler {
 }
 
 fn defaults(config: &AgentConfig) -> AgentConfig {
-    let (access_log, http_client) = (config.access_log.clone(), config.http_client.clone());
+    let access_log = config.access_log.clone();
+    let http_client = config.http_client.clone();
     AgentConfig { timeout: config.timeout, access_log, http_client, ..AgentConfig::default() }
 }
 

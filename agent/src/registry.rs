@@ -207,7 +207,8 @@ impl Follower {
         }
         let added: Vec<_> = entries.by_id.range(self.next_id..).map(|(_, entry)| entry.clone()).collect();
         self.known.extend(added.iter().map(|entry| (entry.id, entry.clone())));
-        (self.next_id, self.removals) = (entries.next_id, entries.removals);
+        self.next_id = entries.next_id;
+        self.removals = entries.removals;
         Changes { removed, added }
     }
 

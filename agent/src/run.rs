@@ -57,7 +57,9 @@ impl Agent {
         shutdown: CancellationToken,
         on_event: impl Fn(Event),
     ) -> Result<(), AgentError> {
-        let (state, grace, stop) = (self.streams.shutdown.clone(), self.grace, CancellationToken::new());
+        let state = self.streams.shutdown.clone();
+        let grace = self.grace;
+        let stop = CancellationToken::new();
         let shutting_down = async {
             shutdown.cancelled().await;
             state.serve_as_last_resort(grace).await;
@@ -125,7 +127,8 @@ impl Agent {
 
     /// Serves the inspector, if enabled, until the result is dropped.
     fn serve_inspector(&self, threads: &Arc<Threads>) -> Result<Option<LocalServer>, AgentError> {
-        let (Some(listener), Some(ring)) = (&self.inspector, &self.ring) else { return Ok(None) };
+        let Some(listener) = &self.inspector else { return Ok(None) };
+        let Some(ring) = &self.ring else { return Ok(None) };
         let listener = listener.try_clone();
         let serving = listener
             .and_then(|listener| api::serve(listener, ring.clone(), self.registry.clone(), threads.clone()));
@@ -198,7 +201,8 @@ mod tests {
     #[test]
     fn the_first_connection_is_retried_until_the_deadline() {
         for _ in 0..100 {
-            let (mut backoff, mut left) = (RECONNECT_BACKOFF, Duration::from_secs(30));
+            let mut backoff = RECONNECT_BACKOFF;
+            let mut left = Duration::from_secs(30);
             while let Some(pause) = next_pause(&mut backoff, left) {
                 left -= pause;
             }

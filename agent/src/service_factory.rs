@@ -67,7 +67,8 @@ fn connect_to<T: Send + 'static>(
 ) -> Connect {
     Arc::new(move || {
         let (near, far) = duplex(IN_PROCESS_BUFFER);
-        let (server, far) = (server.clone(), accepted(far));
+        let server = server.clone();
+        let far = accepted(far);
         Box::pin(async move {
             server.send(far).await.map_err(|_| std::io::ErrorKind::ConnectionRefused)?;
             Ok(Box::new(near) as BoxIo)
@@ -125,8 +126,9 @@ impl ServiceFactory {
             }
             ServiceAddr::Tcp(_) => RoundRobin::new(replicas).map(Target::TcpReplicas),
             ServiceAddr::Http(addr) if listener.is_virtual => {
-                let (key, listener, threads) =
-                    (PoolKey::new(listener, addr), Listener::clone(listener), self.threads);
+                let key = PoolKey::new(listener, addr);
+                let listener = Listener::clone(listener);
+                let threads = self.threads;
                 pool(&key, &listener, None, threads)?;
                 let create = move || {
                     pool(&key, &listener, None, threads)

@@ -67,7 +67,9 @@ pub(crate) async fn run(
     };
     running.opened(first, slot);
     running.until(shutdown, noticed, granted).await;
-    running.tunnels.values().for_each(|tunnel| tunnel.line.advance(Role::Finishing));
+    for tunnel in running.tunnels.values() {
+        tunnel.line.advance(Role::Finishing);
+    }
     running.serving
 }
 
@@ -162,7 +164,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     continue;
                 }
                 Next::ReportDegraded => {
-                    let (open, wanted) = (self.plan.open(), agent.tunnels);
+                    let open = self.plan.open();
+                    let wanted = agent.tunnels;
                     let hint = self
                         .plan
                         .has_other_node(open)
@@ -181,7 +184,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 Some((id, notice)) = noticed.recv() => self.noticed(id, notice),
                 change = self.network.changed() => {
                     info!(change, "network changed: checking the tunnels");
-                    self.tunnels.values().for_each(|tunnel| probe(&tunnel.line));
+                    for tunnel in self.tunnels.values() {
+                        probe(&tunnel.line);
+                    }
                     agent.cluster.path_changes.send_replace(());
                     dial = None;
                     self.plan.network_changed(Instant::now());
@@ -204,7 +209,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         else {
             return;
         };
-        let (Agent { cluster, metrics, .. }, now) = (self.agent, Instant::now());
+        let Agent { cluster, metrics, .. } = self.agent;
+        let now = Instant::now();
         match notice {
             Notice::Drain(grace) => {
                 self.node_stops_at = self.node_stops_at.max(now.checked_add(grace).unwrap_or(now));
@@ -230,7 +236,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                         warn!(node.id = %node_id, "tunnel suspended: no response; keeping its streams and dialing a replacement");
                         "the node does not respond"
                     };
-                    bundle.iter().for_each(|bundle| cluster.suspended.add(node_id, bundle));
+                    if let Some(bundle) = bundle {
+                        cluster.suspended.add(node_id, bundle);
+                    }
                     metrics.closed(id);
                     if !self.plan.is_serving() {
                         (self.on_event)(Event::Disconnected { reason: reason.to_owned() });
@@ -239,7 +247,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             }
             Notice::Recovered(public) => {
                 info!(node.id = %node_id, "tunnel recovered");
-                bundle.iter().for_each(|bundle| cluster.suspended.remove(node_id, bundle));
+                if let Some(bundle) = bundle {
+                    cluster.suspended.remove(node_id, bundle);
+                }
                 if self.plan.recovered(id, now) {
                     metrics.opened(id, node_id, round_trip.clone());
                     (self.on_event)(Event::Connected { node_id: node_id.clone(), public });
@@ -307,7 +317,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
     /// Serves a tunnel whose listeners are registered.
     fn opened(&mut self, tunnel: Tunnel, slot: ThreadSlot) {
         let agent = self.agent;
-        let (node_id, public) = (tunnel.node_id.clone(), tunnel.registrations.public.clone());
+        let node_id = tunnel.node_id.clone();
+        let public = tunnel.registrations.public.clone();
         // Drop the tunnel if its node was excluded during the dial.
         let Some(id) = self.plan.opened(&node_id, Instant::now()) else { return };
         if let Some(nodes) = tunnel.nodes {
@@ -320,7 +331,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         }
         let listeners = public.values().filter(|public| public.refused.is_none()).count();
         info!(node.id = %node_id, listeners, "connected");
-        let (line, round_trip) = (tunnel.line(), tunnel.round_trip());
+        let line = tunnel.line();
+        let round_trip = tunnel.round_trip();
         agent.metrics.connects.inc();
         agent.metrics.opened(id, &node_id, round_trip.clone());
         let (bulk_lanes, wanted) = watch::channel(0);
@@ -343,7 +355,8 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             unhealthy: self.unhealthy.clone(),
             renewal,
         };
-        let (bundle, is_resumable) = (tunnel.bundle.clone(), tunnel.is_resumable());
+        let bundle = tunnel.bundle.clone();
+        let is_resumable = tunnel.is_resumable();
         let serving = tunnel.serve(channels);
         let task = slot.spawn(&mut self.serving, serving).id();
         self.tunnels.insert(
@@ -363,7 +376,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let alone = self.plan.ended(id, Instant::now());
         self.agent.metrics.closed(id);
         let has_finished = line.link() == Link::Closed(CloseReason::Finished);
-        if let Some(bundle) = bundle.filter(|_| !has_finished) {
+        if let Some(bundle) = bundle
+            && !has_finished
+        {
             self.agent.cluster.lost.add(&node_id, &bundle);
         }
         let is_restart = self.plan.expects_restart(Instant::now());

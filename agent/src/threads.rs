@@ -137,7 +137,8 @@ mod tests {
     fn tunnels_share_the_first_thread_and_lanes_are_spread_out() {
         let threads = threads(3);
         let of = |slot: &ThreadSlot| slot.index;
-        let (one, two) = (threads.first(), threads.first());
+        let one = threads.first();
+        let two = threads.first();
         assert_eq!((of(&one), of(&two)), (0, 0));
         let lanes: Vec<_> = (0..4).map(|_| threads.next()).collect();
         assert_eq!(lanes.iter().map(of).collect::<Vec<_>>(), [1, 2, 1, 2]);
@@ -148,7 +149,8 @@ mod tests {
     #[tokio::test]
     async fn work_runs_on_its_thread_until_the_last_slot_is_dropped() {
         let threads = threads(2);
-        let (first, next) = (threads.first(), threads.next());
+        let first = threads.first();
+        let next = threads.next();
         let index = async |slot: &ThreadSlot| slot.run(async { Ok(per_thread::index()) }).await.unwrap();
         assert_eq!((index(&first).await, index(&next).await), (0, 1));
         let (held, dropped) = oneshot::channel::<()>();

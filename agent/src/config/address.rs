@@ -120,10 +120,12 @@ fn http(addr: &str) -> Result<HttpAddr, String> {
     if let Some(rest) = addr.strip_prefix("unix:") {
         let (path, prefix) = rest.split_once(':').unwrap_or((rest, ""));
         let place = unix(addr, path)?;
-        let url = format!("http://localhost{prefix}").parse().ok();
         let invalid =
             || format!("{addr:?}: invalid path prefix; expected a form like unix:/run/app.sock:/path");
-        let url = url.filter(|_| prefix.is_empty() || prefix.starts_with('/')).ok_or_else(invalid)?;
+        if !prefix.is_empty() && !prefix.starts_with('/') {
+            return Err(invalid());
+        }
+        let url = format!("http://localhost{prefix}").parse().map_err(|_| invalid())?;
         return Ok(HttpAddr { scheme: HttpScheme::Http, place, prefix: prefix_of(addr, prefix, &url)? });
     }
     let (scheme, rest) = addr.split_once("://").unwrap_or(("http", addr));

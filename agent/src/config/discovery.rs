@@ -72,8 +72,13 @@ impl DiscoveryConfig {
     }
 
     pub(super) fn validate(&self) -> Result<(), Invalid> {
-        self.docker.iter().try_for_each(|docker| docker.address().map(drop))?;
-        self.kubernetes.iter().try_for_each(KubernetesConfig::validate)
+        if let Some(docker) = &self.docker {
+            docker.address()?;
+        }
+        if let Some(kubernetes) = &self.kubernetes {
+            kubernetes.validate()?;
+        }
+        Ok(())
     }
 }
 

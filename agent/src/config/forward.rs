@@ -192,9 +192,8 @@ impl ForwardConfig {
 
     /// Validates and returns the `to` of the port at position `i`.
     pub(crate) fn destination(&self, i: usize) -> Result<Option<DestinationAddr>, Invalid> {
-        let (key, Some(text)) = (format!("ports[{i}].to"), self.destinations.get(&i)) else {
-            return Ok(None);
-        };
+        let Some(text) = self.destinations.get(&i) else { return Ok(None) };
+        let key = format!("ports[{i}].to");
         if self.ports.get(i).is_some_and(|port| port.udp) {
             return Err(Invalid::new(key, "does not apply to UDP; remove it"));
         }
@@ -242,7 +241,9 @@ impl ConfigSpec for ForwardConfig {
 
     fn validate(&self) -> Result<(), Invalid> {
         self.resolve()?;
-        self.proxies.iter().enumerate().try_for_each(|(i, proxy)| proxy.resolve(i).map(drop))?;
+        for (i, proxy) in self.proxies.iter().enumerate() {
+            proxy.resolve(i)?;
+        }
         self.connect().validate()?;
         self.log.validate()
     }

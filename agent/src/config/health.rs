@@ -114,7 +114,7 @@ impl HealthConfig {
                         host.map_or_else(|| "localhost".into(), |host| host.to_string())
                     }
                 };
-                let path = http.path.parse().ok().filter(|_| http.path.starts_with('/'));
+                let path = if http.path.starts_with('/') { http.path.parse().ok() } else { None };
                 let Some(path) = path else {
                     let message = format!("{:?} is not a valid path; use a form like /health", http.path);
                     return invalid("http.path", message);
@@ -127,7 +127,8 @@ impl HealthConfig {
                 Question::Http(path, host, expect)
             }
         };
-        let (interval, timeout) = (self.interval.get(), self.timeout.get());
+        let interval = self.interval.get();
+        let timeout = self.timeout.get();
         for (what, value) in [("interval", interval), ("timeout", timeout)] {
             if value.is_zero() {
                 return invalid(what, "must be more than 0".into());
@@ -148,7 +149,8 @@ impl HealthConfig {
                 return invalid(what, "must be more than 0".into());
             }
         }
-        let (healthy_after, unhealthy_after) = (self.healthy_after, self.unhealthy_after);
+        let healthy_after = self.healthy_after;
+        let unhealthy_after = self.unhealthy_after;
         Ok(Health { question, interval, timeout, healthy_after, unhealthy_after })
     }
 }
@@ -157,7 +159,8 @@ impl HealthConfig {
 fn statuses(text: &str) -> Option<(StatusCode, StatusCode)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let status = |text: &str| text.trim().parse::<StatusCode>().ok().filter(|status| status.as_u16() < 600);
-    let (first, last) = (status(first)?, status(last)?);
+    let first = status(first)?;
+    let last = status(last)?;
     (first <= last).then_some((first, last))
 }
 
@@ -191,7 +194,8 @@ mod tests {
         let http = |text: &str| check(text, "4000", Protocol::Http);
         let valid =
             http(r#"{"http": {"path": "/up?x=1", "expect": 200}, "interval": "1s", "timeout": "1s"}"#);
-        let (ok, host) = (StatusCode::OK, "localhost:4000".to_owned());
+        let ok = StatusCode::OK;
+        let host = "localhost:4000".to_owned();
         assert_eq!(valid.unwrap().question, Question::Http("/up?x=1".parse().unwrap(), host, (ok, ok)));
         for (invalid, key) in [
             ("{}", "health"),

@@ -48,7 +48,7 @@ impl Default for InspectConfig {
 impl InspectConfig {
     /// The listen address, or `None` if the inspector's port is disabled.
     pub fn wanted(&self) -> Option<&BindAddr> {
-        self.bind_addr.as_ref().filter(|_| !self.disable)
+        if self.disable { None } else { self.bind_addr.as_ref() }
     }
 
     /// Whether requests are recorded.

@@ -35,7 +35,8 @@ impl AgentConfig {
                     format!("invalid endpoint: {text:?}; use a form like my-endpoint/localhost:4000"),
                 )
             })?;
-            let (endpoint_id, addr) = (endpoint_id.to_owned(), addr.to_owned());
+            let endpoint_id = endpoint_id.to_owned();
+            let addr = addr.to_owned();
             Ok((key, ListenerConfig::new(endpoint_id, addr, Protocol::Http)))
         });
         for listener in long.map(Ok).chain(short) {

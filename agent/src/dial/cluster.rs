@@ -111,7 +111,8 @@ impl Cluster {
 
     #[cfg(feature = "simulation")]
     pub(crate) fn simulate(&mut self, network: super::Connector, instance: u64) {
-        (self.options.connector, self.instance) = (Some(network), Instance::named(instance));
+        self.options.connector = Some(network);
+        self.instance = Instance::named(instance);
     }
 
     /// Makes `connect.transport: auto` try WebSocket first.
@@ -179,7 +180,8 @@ impl Cluster {
         client: &Credentials,
         headers: HeaderMap,
     ) -> Result<NodeConnection, AgentError> {
-        let (mut options, is_resumption) = (self.options.clone(), matches!(purpose, Purpose::Resume(_)));
+        let mut options = self.options.clone();
+        let is_resumption = matches!(purpose, Purpose::Resume(_));
         options.headers.extend(headers);
         options.tenant_id = client.tenant.as_ref().map(TenantId::to_string).or(options.tenant_id);
         options.token = match &client.token {
@@ -211,7 +213,9 @@ impl Cluster {
         }
         // A node acts on the report before it refuses a second tunnel.
         if matches!(dialed, Ok(_) | Err(DialError::Refused { status: http::StatusCode::CONFLICT, .. })) {
-            reports.iter().flatten().for_each(|(list, entries)| list.reported(entries));
+            for (list, entries) in reports.iter().flatten() {
+                list.reported(entries);
+            }
         }
         if is_resumption
             && matches!(dialed, Err(DialError::Refused { status: http::StatusCode::UNAUTHORIZED, .. }))

@@ -62,7 +62,8 @@ async fn race(
 ) -> Result<(BoxIo, SocketAddr), DialError> {
     let (report, mut tls_errors) = tokio::sync::mpsc::channel(1);
     let mut racing = std::pin::pin!(dial::race(addrs, |addr| {
-        let (tls, report) = (tls.clone(), report.clone());
+        let tls = tls.clone();
+        let report = report.clone();
         async move {
             let stream = dial::connect([addr], Some(SILENCE)).await?;
             limit_unsent(&stream);

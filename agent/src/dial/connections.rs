@@ -96,7 +96,8 @@ impl Connections {
     }
 
     pub(crate) fn add(&self, session: Session) -> Arc<Session> {
-        let (session, mut sessions) = (Arc::new(session), self.sessions.lock());
+        let session = Arc::new(session);
+        let mut sessions = self.sessions.lock();
         sessions.retain(|other| other.strong_count() > 0);
         sessions.push(Arc::downgrade(&session));
         session
@@ -160,7 +161,9 @@ impl Connections {
             .open()
             .into_iter()
             .filter(|session| Arc::ptr_eq(session.tunnel.as_ref().unwrap_or(&session.line), tunnel));
-        bundle.for_each(|session| session.line.close(reason));
+        for session in bundle {
+            session.line.close(reason);
+        }
     }
 }
 
@@ -176,7 +179,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn eviction_prefers_a_tunnel_that_is_down_and_then_one_with_nothing_in_transit() {
-        let (connections, settings) = (Connections::new(Some(3)), Settings::from(&TunnelConfig::default()));
+        let connections = Connections::new(Some(3));
+        let settings = Settings::from(&TunnelConfig::default());
         let open = async || {
             let (near, far) = tokio::io::duplex(1 << 16);
             let agent = async {
@@ -191,7 +195,8 @@ mod tests {
             let ((line, delivery), node) = tokio::join!(agent, node::handshake(far, &settings));
             let (opener, driver, control) = node.unwrap();
             tokio::spawn(async move { (driver.run().await, control) });
-            let (bytes_read, _permit) = (Box::new(|| None), connections.acquire().await);
+            let bytes_read = Box::new(|| None);
+            let _permit = connections.acquire().await;
             (connections.add(Session { line, tunnel: None, bytes_read, delivery, _permit }), opener)
         };
         let tunnels = [open().await, open().await, open().await];

@@ -27,7 +27,9 @@ impl LostTunnels {
     /// Adds the header to a handshake and returns the entries in it.
     pub(crate) fn write(&self, name: HeaderName, headers: &mut HeaderMap) -> Vec<String> {
         let entries = Vec::from(self.0.lock().clone());
-        if let (false, Ok(mut list)) = (entries.is_empty(), HeaderValue::try_from(entries.join(","))) {
+        if !entries.is_empty()
+            && let Ok(mut list) = HeaderValue::try_from(entries.join(","))
+        {
             list.set_sensitive(true);
             headers.insert(name, list);
         }

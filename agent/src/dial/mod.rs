@@ -164,7 +164,8 @@ async fn handshake(
             (io.map_err(|e| DialError::Connect(options.url.to_string(), e))?, ([0; 4], 0).into())
         }
     };
-    let (name, start) = (options.url.to_string(), Instant::now());
+    let name = options.url.to_string();
+    let start = Instant::now();
     let exchange = async {
         let failed = |e| DialError::Http(name.clone(), e);
         let (mut sender, connection) =
@@ -209,7 +210,9 @@ async fn handshake(
         io = Box::new(AbortOnDrop::new(io));
     }
     let mut congestion_control = None;
-    if let Some(tunnel) = options.tunnel.as_ref().filter(|_| !forwards) {
+    if let Some(tunnel) = &options.tunnel
+        && !forwards
+    {
         let tuned = tunnel.tune(io, |io| io::socket(&**io));
         congestion_control = tuned.socket().and_then(piko_net::multiplexed::congestion_control);
         io = Box::new(tuned);

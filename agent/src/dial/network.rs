@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn each_change_is_reported_once() {
         let node = SocketAddr::from(([127, 0, 0, 1], 1));
-        let (old, new) = (source(node), Some(IpAddr::from([127, 0, 0, 2])));
+        let old = source(node);
+        let new = Some(IpAddr::from([127, 0, 0, 2]));
         assert_eq!(old, Some(node.ip()));
         let mut watch = NetworkWatch { routes: vec![(node, old)], ..NetworkWatch::new() };
         for (seconds, from, expected) in [

@@ -40,7 +40,8 @@ pub(crate) fn proxy(connect: &ConnectConfig, url: &ServerUrl) -> Result<Option<P
 
 /// Builds a proxy from a URL with a supported scheme.
 fn build(found: &Intercept, connect: &ConnectConfig) -> Result<Proxy, AgentError> {
-    let (address, authorization) = (found.uri().clone(), found.basic_auth().cloned());
+    let address = found.uri().clone();
+    let authorization = found.basic_auth().cloned();
     Ok(match address.scheme_str() {
         Some("http") => Proxy::http(address, authorization),
         Some("https") => Proxy::https(address, authorization, LiveClientTls::for_proxy(&connect.tls)?),

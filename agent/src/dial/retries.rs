@@ -32,7 +32,8 @@ impl Retries {
 
     /// Waits until the caller may retry. The delay is up to half the outage so far. Cancel safe.
     pub(crate) async fn wait(&self) {
-        let (_turn, mut since) = (self.turn.lock().await, self.since.subscribe());
+        let _turn = self.turn.lock().await;
+        let mut since = self.since.subscribe();
         let outage = since.borrow_and_update().elapsed();
         let delay = (outage / 2).clamp(MIN_DELAY, if outage < EARLY { MAX_EARLY_DELAY } else { MAX_DELAY });
         let _ = timeout(delay.mul_f32(rand::random_range(0.5..1.0)), since.changed()).await;

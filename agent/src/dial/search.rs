@@ -46,7 +46,8 @@ impl Cluster {
         parks: bool,
         tunnels: &[Arc<Line>],
     ) -> Result<Option<(NodeConnection, Option<Greeting>)>, AgentError> {
-        let (mut parked, deadline) = (Vec::new(), Instant::now() + PARK_TIMEOUT);
+        let mut parked = Vec::new();
+        let deadline = Instant::now() + PARK_TIMEOUT;
         let failed_at = &self.failed_searches[usize::from(matches!(purpose, Purpose::Lane(..)))];
         let parks = parks && failed_at.lock().is_none_or(|at| at.elapsed() >= PAUSE);
         let mut taken = 0;

@@ -163,7 +163,8 @@ fn command_provider(command: &[String]) -> Provider {
     Arc::new(move || {
         let shared = shared.clone();
         Box::pin(async move {
-            let (command, mut last) = (&shared.0, shared.1.lock().await);
+            let command = &shared.0;
+            let mut last = shared.1.lock().await;
             if let Some((token, _)) = last.as_ref().filter(|(_, until)| Instant::now() < *until) {
                 return Ok(token.clone());
             }

@@ -36,7 +36,8 @@ async fn finish(mut running: Running) -> io::Result<(ExitStatus, Vec<u8>)> {
 
     let stdout = running.0.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let stdout = tokio::net::unix::pipe::Receiver::from_owned_fd(stdout.into())?.into_nonblocking_fd()?;
-    let (mut stdout, mut output) = (std::fs::File::from(stdout).take(MAX_OUTPUT as u64 + 1), Vec::new());
+    let mut stdout = std::fs::File::from(stdout).take(MAX_OUTPUT as u64 + 1);
+    let mut output = Vec::new();
     loop {
         let status = running.0.try_wait()?;
         match stdout.read_to_end(&mut output) {

@@ -109,7 +109,8 @@ impl Syntax {
                 ("endpoint", name) => config.endpoint_id = name.into(),
                 ("remote_port", port) => config.remote_port = port.into(),
                 ("protocol", name @ ("tcp" | "udp")) => {
-                    (config.protocol, config.udp) = (Protocol::Tcp, name == "udp")
+                    config.protocol = Protocol::Tcp;
+                    config.udp = name == "udp";
                 }
                 ("hosts" | "host", list) => {
                     let words = list.split(|c: char| !c.is_alphanumeric() && !"*.-_".contains(c));

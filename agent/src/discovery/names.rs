@@ -69,7 +69,8 @@ impl<'a> Names<'a> {
 
     /// The listener that keeps a closed object's names on the nodes. There is none without an endpoint.
     pub(super) fn close(&self, found: &Discovered, defaults: &AgentConfig) -> Option<ResolvedListener> {
-        let (config, claims) = (&found.config, found.claims());
+        let config = &found.config;
+        let claims = found.claims();
         let is_covered = claims.iter().flat_map(Claim::wildcards).any(|claim| self.0.contains_key(&claim));
         if !self.owns(found, &found.endpoint()?) || (found.is_restarting() && !is_covered) {
             return None;

@@ -97,7 +97,8 @@ impl Sources {
             .filter_map(|state| Some((state.listing.as_ref()?, (&mut state.results, &mut state.logged))))
             .unzip();
         let names = Names::assign(file, listings.iter().flat_map(|listing| &listing.listeners));
-        let (mut merged, mut closed) = (Vec::new(), Vec::new());
+        let mut merged = Vec::new();
+        let mut closed = Vec::new();
         let mut add = |listener: ResolvedListener| -> Result<EndpointId, String> {
             if file.len() + merged.len() >= MAX_LISTENERS {
                 return Err(format!("exceeds the limit of {MAX_LISTENERS} listeners"));
@@ -138,7 +139,8 @@ impl Sources {
 
     pub(crate) fn export(&self, metrics: &Metrics) {
         for (source, state) in &self.0 {
-            let (label, is_up) = ([source.as_str()], state.listing.is_some() && state.error.is_none());
+            let label = [source.as_str()];
+            let is_up = state.listing.is_some() && state.error.is_none();
             metrics.discovery_up.with_label_values(&label).set(is_up.into());
             metrics.discovered.with_label_values(&label).set(state.results.iter().flatten().count() as i64);
             let errors = state.logged.iter().filter(|problem| problem.severity == Severity::Error);

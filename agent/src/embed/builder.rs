@@ -156,7 +156,8 @@ impl Builder {
         if let Some(provider) = provider {
             agent.cluster.tokens.set_provider(provider);
         }
-        (config.listeners, config.endpoints) = (Vec::new(), Vec::new());
+        config.listeners = Vec::new();
+        config.endpoints = Vec::new();
         Ok(Handle::new(Running::spawn(agent, config, trusted)))
     }
 

@@ -80,7 +80,8 @@ impl Handle {
             }
             ServiceAddr::Http(_) => {
                 let (connect, queue) = listener::queue(Protocol::Http);
-                let (config, trusted) = (listener.http_client.clone(), self.0.trusted.clone());
+                let config = listener.http_client.clone();
+                let trusted = self.0.trusted.clone();
                 let pools = ClientPools::new(connect, config, self.0.factory.threads, trusted);
                 (Target::HttpStreams(Arc::new(pools)), queue)
             }

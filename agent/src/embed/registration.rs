@@ -98,7 +98,9 @@ struct RemoveOnDrop<'a>(Option<&'a Registration>);
 
 impl Drop for RemoveOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.into_iter().for_each(Registration::remove);
+        if let Some(registration) = self.0 {
+            registration.remove();
+        }
     }
 }
 

@@ -41,8 +41,10 @@ impl Running {
     pub(super) fn spawn(agent: Agent, config: AgentConfig, trusted: TrustedProxies) -> Running {
         let (sender, state) =
             watch::channel(State::Running { events: broadcast::Sender::new(MAX_EVENTS), current: None });
-        let (registry, shutdown) = (agent.registry.clone(), CancellationToken::new());
-        let (factory, cluster) = (agent.factory.clone(), agent.cluster.clone());
+        let registry = agent.registry.clone();
+        let shutdown = CancellationToken::new();
+        let factory = agent.factory.clone();
+        let cluster = agent.cluster.clone();
         let reporter = Reporter { state: sender, registry: registry.clone(), error: None };
         // Detached, so that it can drain after the last handle is gone. Handles await it through `state`.
         tokio::spawn(reporter.run(agent, shutdown.clone()));

@@ -62,9 +62,8 @@ impl LocalListener {
 
     /// Also listens on `::1` for `localhost`, which clients resolve to either. As with `ssh -L`, one is enough.
     pub(super) async fn add_ipv6_loopback(&mut self) {
-        let (Some(ipv4), LocalListener::Tcp { is_localhost: true, ipv6, .. }) = (self.addr(), self) else {
-            return;
-        };
+        let Some(ipv4) = self.addr() else { return };
+        let LocalListener::Tcp { is_localhost: true, ipv6, .. } = self else { return };
         let addr = SocketAddr::from((Ipv6Addr::LOCALHOST, ipv4.port()));
         let report = |error: &io::Error| match error.kind() {
             io::ErrorKind::AddrInUse => {
@@ -86,10 +85,11 @@ impl LocalListener {
             #[cfg(unix)]
             LocalListener::Unix(port) => return port.serve(LIMITS.max, stop, serve).await,
         };
-        let (port, cancel) =
-            (Port::new(LIMITS, Arc::new(Counts::new("forward")), Rejections::default()), stop.clone());
+        let port = Port::new(LIMITS, Arc::new(Counts::new("forward")), Rejections::default());
+        let cancel = stop.clone();
         let serve = move |AcceptedConnection { stream, from, permit, .. }| {
-            let (serving, cancel) = (serve(AbortOnDrop::new(Box::new(stream))), cancel.clone());
+            let serving = serve(AbortOnDrop::new(Box::new(stream)));
+            let cancel = cancel.clone();
             async move {
                 // A TCP connection may be silent for days, so it must never be evicted as idle.
                 permit.set(ConnState::Busy);
@@ -97,9 +97,10 @@ impl LocalListener {
                 cancel.run_until_cancelled(serving).await;
             }
         };
-        match listeners.try_for_each(|listener| {
+        let accepting = listeners.try_for_each(|listener| {
             port.accept(listener, &Handle::current(), Placement::here, serve.clone())
-        }) {
+        });
+        match accepting {
             Ok(()) => stop.cancelled().await,
             Err(error) => warn!(%error, "cannot accept connections"),
         }

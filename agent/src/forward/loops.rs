@@ -43,7 +43,8 @@ fn listeners_on(port: u16, config: &ForwardConfig) -> Vec<LocalAddr> {
 }
 
 fn accepts(local: &LocalAddr, addr: SocketAddr) -> bool {
-    let (own, ip) = (local.addr.socket().ip(), addr.ip().to_canonical());
+    let own = local.addr.socket().ip();
+    let ip = addr.ip().to_canonical();
     own == ip
         || own.is_loopback() && ip.is_unspecified()
         || local.is_localhost && ip.is_ipv6() && ip.is_loopback()

@@ -61,9 +61,12 @@ impl Forwarder {
         let mut dialer = Dialer::new(&config.connect())?.keep_alive();
         loops::prevent(&mut dialer.cluster, config).await.map_err(AgentError::Config)?;
         let dialer = Arc::new(dialer);
-        let (mut ports, mut proxies, mut udp_ports) = (Vec::new(), Vec::new(), Vec::new());
+        let mut ports = Vec::new();
+        let mut proxies = Vec::new();
+        let mut udp_ports = Vec::new();
         for (i, (port, text)) in wanted.into_iter().zip(&config.ports).enumerate() {
-            let (key, addr) = (format!("ports[{i}].addr"), port.addr.to_string());
+            let key = format!("ports[{i}].addr");
+            let addr = port.addr.to_string();
             let endpoint = text.endpoint(i).map_err(AgentError::Config)?;
             let local = LocalAddr::parse(&key, &text.addr).map_err(AgentError::Config)?;
             let failed = move |source| AgentError::Bind { key, addr, source };
@@ -125,7 +128,9 @@ impl Forwarder {
     pub async fn run(self, stop: CancellationToken) {
         let mut ports = JoinSet::new();
         for (listener, remote) in self.ports {
-            let (dialer, stop, endpoint) = (self.dialer.clone(), stop.clone(), remote.endpoint.clone());
+            let dialer = self.dialer.clone();
+            let stop = stop.clone();
+            let endpoint = remote.endpoint.clone();
             ports.spawn(async move {
                 listener.serve(stop, move |near| forward(near, remote.clone(), dialer.clone())).await;
                 info!(%endpoint, "port closed");
@@ -204,7 +209,8 @@ mod tests {
 
     /// Accepts a connection, and responds to its request head, which it returns.
     async fn respond(node: &tokio::net::TcpListener, response: &str) -> String {
-        let (mut stream, mut head) = (BufReader::new(node.accept().await.unwrap().0), String::new());
+        let mut stream = BufReader::new(node.accept().await.unwrap().0);
+        let mut head = String::new();
         while !head.ends_with("\r\n\r\n") {
             assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
         }
@@ -215,8 +221,8 @@ mod tests {
     #[tokio::test]
     async fn websocket_is_preferred_where_it_can_half_close() {
         const SWITCH: &str = "HTTP/1.1 101 OK\r\nconnection: upgrade\r\nupgrade: x\r\n";
-        let (agreed, plain) =
-            (format!("{SWITCH}sec-websocket-protocol: piko-tcp.v1\r\n\r\n"), format!("{SWITCH}\r\n"));
+        let agreed = format!("{SWITCH}sec-websocket-protocol: piko-tcp.v1\r\n\r\n");
+        let plain = format!("{SWITCH}\r\n");
         let refused = "HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n";
         let node = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", node.local_addr().unwrap());
@@ -248,7 +254,8 @@ mod tests {
                 let headers = serde_json::from_str(headers).unwrap();
                 let dialer =
                     Dialer::new(&ConnectConfig { url, headers, proxy_url, ..ConnectConfig::default() });
-                let (dialer, endpoint) = (dialer.unwrap(), "db".parse().unwrap());
+                let dialer = dialer.unwrap();
+                let endpoint = "db".parse().unwrap();
                 let (_, head) =
                     tokio::join!(dialer.dial(&endpoint), respond(&node, "HTTP/1.1 503 No\r\n\r\n"));
                 assert_eq!(head.starts_with("CONNECT"), through_proxy);

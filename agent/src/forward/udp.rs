@@ -57,8 +57,8 @@ pub(super) async fn serve(
     stop: CancellationToken,
 ) {
     let socket = Arc::new(socket);
-    let (mut flows, mut tasks) =
-        (FlowTable::<Queue>::new(LIMITS, Arc::new(Counts::new("udp"))), JoinSet::new());
+    let mut flows = FlowTable::<Queue>::new(LIMITS, Arc::new(Counts::new("udp")));
+    let mut tasks = JoinSet::new();
     let mut buffer = vec![0; usize::from(u16::MAX)];
     loop {
         let (length, addrs) = tokio::select! {
@@ -77,7 +77,8 @@ pub(super) async fn serve(
             },
         };
         let start = |id, activity: Arc<Activity>| {
-            let ((sender, queued), ended) = (mpsc::channel(MAX_QUEUED), CancellationToken::new());
+            let (sender, queued) = mpsc::channel(MAX_QUEUED);
+            let ended = CancellationToken::new();
             let flow = Flow {
                 socket: socket.clone(),
                 addrs,
@@ -85,7 +86,8 @@ pub(super) async fn serve(
                 activity: activity.clone(),
                 ended: ended.clone(),
             };
-            let (endpoint, dialer) = (endpoint.clone(), dialer.clone());
+            let endpoint = endpoint.clone();
+            let dialer = dialer.clone();
             tasks.spawn(async move {
                 flow.run(&endpoint, &dialer).await;
                 id

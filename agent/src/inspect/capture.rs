@@ -173,7 +173,8 @@ impl Tap {
 
     /// Reserves space for `wanted` more bytes, with exact accounting.
     fn grow(&self, kept: &mut Vec<u8>, wanted: usize) -> bool {
-        let (old_capacity, needed) = (kept.capacity(), kept.len() + wanted);
+        let old_capacity = kept.capacity();
+        let needed = kept.len() + wanted;
         if needed <= old_capacity {
             return true;
         }
@@ -231,7 +232,9 @@ impl BodyTap for Tap {
         if let Some(data) = frame.data_ref() {
             self.on_data(data);
         }
-        if let (Some(trailers), Direction::Down) = (frame.trailers_ref(), self.direction) {
+        if let Some(trailers) = frame.trailers_ref()
+            && matches!(self.direction, Direction::Down)
+        {
             self.trailers(trailers);
         }
     }

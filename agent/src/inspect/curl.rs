@@ -21,7 +21,8 @@ pub(super) fn command(exchange: &CapturedExchange, secrets: &Secrets) -> String 
         return with_body(exchange, secrets, Vec::new());
     }
     let body = exchange.up.kept.lock().clone();
-    let (kept, size) = (body.len(), exchange.up.size.load(Relaxed));
+    let kept = body.len();
+    let size = exchange.up.size.load(Relaxed);
     let command = with_body(exchange, secrets, body);
     match exchange.up.truncated.load(Relaxed) {
         true if exchange.up.is_incomplete() => {
@@ -211,7 +212,8 @@ mod tests {
     #[test]
     fn websocket_command_omits_frames() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let (path, host) = ("/".parse().unwrap(), "a.example".into());
+        let path = "/".parse().unwrap();
+        let host = "a.example".into();
         let upgrade = Some("websocket".parse().unwrap());
         let request_head =
             RequestHead { method: Method::GET, path, host, headers: HeaderMap::new(), upgrade };
@@ -258,7 +260,8 @@ mod tests {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let headers = [("-x", &b"caf\xe9\t'%s\\n$(id)!"[..]), ("referer", b"/\xe9?token=\xe9")];
         let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.try_into().unwrap()));
-        let (path, host) = ("/\u{9b}1".parse().unwrap(), "a.example".into());
+        let path = "/\u{9b}1".parse().unwrap();
+        let host = "a.example".into();
         let upgrade = Some("a\tb".parse().unwrap());
         let request_head =
             RequestHead { method: Method::GET, path, host, headers: HeaderMap::from_iter(headers), upgrade };

@@ -54,10 +54,12 @@ impl Messages {
         // The sender strips these trailing bytes (section 7.2.1).
         let end: &[u8] = if truncated { &[] } else { &[0, 0, 0xff, 0xff] };
         let compressed = [compressed, end].concat();
-        let (mut rest, mut decompressed) = (&compressed[..], Vec::new());
+        let mut rest = &compressed[..];
+        let mut decompressed = Vec::new();
         loop {
             decompressed.reserve(1024 + rest.len());
-            let (read, old_len) = (self.stream.total_in(), decompressed.len());
+            let read = self.stream.total_in();
+            let old_len = decompressed.len();
             let status =
                 self.stream.decompress_vec(rest, &mut decompressed, flate2::FlushDecompress::Sync).ok()?;
             let read = usize::try_from(self.stream.total_in() - read).ok()?;
@@ -149,7 +151,8 @@ mod tests {
     fn compressed_response_is_searchable_and_shown_as_text() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         let path = "/".parse().unwrap();
-        let (host, headers) = (String::new(), HeaderMap::new());
+        let host = String::new();
+        let headers = HeaderMap::new();
         let request_head = RequestHead { method: Method::GET, path, host, headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
         let mut headers = HeaderMap::new();

@@ -29,8 +29,10 @@ pub(super) fn between(a: &Value, b: &Value) -> Vec<Difference> {
         push_if_different(&mut found, name, text(&a[name]), text(&b[name]));
     }
     for side in ["request", "response"] {
-        let (a, b) = (&a[side], &b[side]);
-        let (headers_a, headers_b) = (headers(a), headers(b));
+        let a = &a[side];
+        let b = &b[side];
+        let headers_a = headers(a);
+        let headers_b = headers(b);
         for name in headers_a.keys().chain(headers_b.keys().filter(|name| !headers_a.contains_key(*name))) {
             let what = format!("{side} header {name}");
             push_if_different(&mut found, &what, headers_a.get(name).cloned(), headers_b.get(name).cloned());
@@ -60,7 +62,8 @@ fn headers(message: &Value) -> BTreeMap<&str, String> {
     let mut headers = BTreeMap::<&str, String>::new();
     let rows = ["headers", "trailers"].into_iter().flat_map(|list| message[list].as_array()).flatten();
     for row in rows {
-        let (name, value) = (row[0].as_str().unwrap_or_default(), row[1].as_str().unwrap_or_default());
+        let name = row[0].as_str().unwrap_or_default();
+        let value = row[1].as_str().unwrap_or_default();
         if IGNORED_HEADERS.contains(&name) {
             continue;
         }
@@ -133,9 +136,11 @@ fn diff_json(found: &mut Vec<Difference>, what: String, a: Option<&Value>, b: Op
 /// Reports the lines between the common prefix and the common suffix.
 fn lines(found: &mut Vec<Difference>, what: &str, a: &str, b: &str) {
     // `str::lines` would hide differences in CRLF and in the final newline.
-    let (a, b): (Vec<&str>, Vec<&str>) = (a.split('\n').collect(), b.split('\n').collect());
+    let a: Vec<&str> = a.split('\n').collect();
+    let b: Vec<&str> = b.split('\n').collect();
     let first = a.iter().zip(&b).take_while(|(a, b)| a == b).count();
-    let (a, b) = (&a[first..], &b[first..]);
+    let a = &a[first..];
+    let b = &b[first..];
     let last = a.iter().rev().zip(b.iter().rev()).take_while(|(a, b)| a == b).count();
     let between = |lines: &[&str]| {
         let lines = &lines[..lines.len() - last];
@@ -186,7 +191,8 @@ mod tests {
 
     #[test]
     fn per_request_headers_are_ignored() {
-        let (mut a, mut b) = (exchange(200, "1", ""), exchange(200, "1", ""));
+        let mut a = exchange(200, "1", "");
+        let mut b = exchange(200, "1", "");
         a["request"]["headers"] = json!([["x-request-id", "1"], ["date", "today"]]);
         b["request"]["headers"] = json!([["x-request-id", "2"]]);
         assert_eq!(rendered(&a, &b), [""; 0]);
@@ -196,14 +202,16 @@ mod tests {
     #[test]
     fn long_numbers_are_compared_exactly() {
         let one = |body: &str| exchange(200, "1", body);
-        let (a, b) = ("{\"a\": 123456789012345678901}", "{\"a\": 123456789012345678902}");
+        let a = "{\"a\": 123456789012345678901}";
+        let b = "{\"a\": 123456789012345678902}";
         assert_eq!(rendered(&one(a), &one(b)), [format!("request body from line 1: {a} | {b}")]);
         assert_eq!(rendered(&one(a), &one("{\"a\":123456789012345678901}")), [""; 0]);
     }
 
     #[test]
     fn text_is_compared_by_line_and_binary_by_equality() {
-        let (a, mut b) = (exchange(200, "1", "one\ntwo\nend"), exchange(200, "1", "one\n2\n3\nend"));
+        let a = exchange(200, "1", "one\ntwo\nend");
+        let mut b = exchange(200, "1", "one\n2\n3\nend");
         b["response"] = json!({ "headers": [], "base64": "AAA=", "size": 2 });
         assert_eq!(
             rendered(&a, &b),
@@ -217,7 +225,8 @@ mod tests {
     fn truncated_bodies_are_never_reported_as_equal() {
         let truncated = |size: u64| {
             let mut one = exchange(200, "1", "begin");
-            (one["request"]["size"], one["request"]["kept"]) = (size.into(), 5.into());
+            one["request"]["size"] = size.into();
+            one["request"]["kept"] = 5.into();
             one["request"]["cut"] = (size > 5).into();
             one
         };

@@ -164,7 +164,8 @@ mod tests {
     fn a_grpc_call_that_failed_is_found_among_errors() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         for status in ["0", "5"] {
-            let (path, host) = ("/pkg.Service/Get".parse().unwrap(), "shop".into());
+            let path = "/pkg.Service/Get".parse().unwrap();
+            let host = "shop".into();
             let headers = HeaderMap::new();
             let request_head = RequestHead { method: Method::POST, path, host, headers, upgrade: None };
             let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);

@@ -54,7 +54,8 @@ fn entry(exchange: &CapturedExchange, secrets: &Secrets, budget: &mut usize) -> 
     if let Some(decoded) = add_body(&mut content, exchange, (&response_head.headers, &exchange.down), budget)
     {
         // `size` is that of the decoded content. For a truncated body, only a lower bound is known.
-        let (decoded, received) = (decoded as u64, exchange.down.size.load(Relaxed));
+        let decoded = decoded as u64;
+        let received = exchange.down.size.load(Relaxed);
         let truncated = exchange.down.truncated.load(Relaxed);
         content["size"] = if truncated { decoded.max(received) } else { decoded }.into();
         if !truncated && response_head.headers.contains_key(header::CONTENT_ENCODING) {
@@ -121,8 +122,10 @@ fn add_body(
 /// dependency to every program that embeds an agent.
 fn iso8601(at: SystemTime) -> String {
     let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (days, second) = (since.as_secs() / 86_400 + 719_468, since.as_secs() % 86_400);
-    let (era, of_era) = (days / 146_097, days % 146_097);
+    let days = since.as_secs() / 86_400 + 719_468;
+    let second = since.as_secs() % 86_400;
+    let era = days / 146_097;
+    let of_era = days % 146_097;
     let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year + year / 4 - year / 100);
     // Counting years from March puts the leap day last.
@@ -130,7 +133,9 @@ fn iso8601(at: SystemTime) -> String {
     let day = of_year - (153 * march + 2) / 5 + 1;
     let month = if march < 10 { march + 3 } else { march - 9 };
     let year = era * 400 + year + u64::from(month <= 2);
-    let (hour, minute, second) = (second / 3600, second / 60 % 60, second % 60);
+    let hour = second / 3600;
+    let minute = second / 60 % 60;
+    let second = second % 60;
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", since.subsec_millis())
 }
 
@@ -164,7 +169,8 @@ mod tests {
         let config = InspectConfig { max_body: piko_units::ByteSize(8), ..InspectConfig::default() };
         for (body, state) in [("half", "incomplete"), ("more than eight", "truncated")] {
             let ring = Arc::new(Ring::new(&config));
-            let (path, headers) = ("/".parse().unwrap(), HeaderMap::new());
+            let path = "/".parse().unwrap();
+            let headers = HeaderMap::new();
             let head = RequestHead { method: Method::POST, path, host: "h".into(), headers, upgrade: None };
             let recorded = RecordedRequest::begin(&ring, "a", head, None).unwrap();
             recorded.tap(Direction::Up).on_data(body.as_bytes());
@@ -225,7 +231,9 @@ mod tests {
     #[test]
     fn compressed_bodies_are_decoded() {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
-        let (path, host, headers) = ("/".parse().unwrap(), String::new(), HeaderMap::new());
+        let path = "/".parse().unwrap();
+        let host = String::new();
+        let headers = HeaderMap::new();
         let request_head = RequestHead { method: Method::GET, path, host, headers, upgrade: None };
         let recorded = RecordedRequest::begin(&ring, "a", request_head, None).unwrap();
         recorded.response_head(

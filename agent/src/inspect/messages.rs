@@ -25,7 +25,9 @@ struct Frame {
 
 /// Renders each message as a line such as `text 5 B: hello`.
 pub(super) fn lines(kept: &[u8]) -> String {
-    let (mut rest, mut text, mut inflater) = (kept, String::new(), Messages::default());
+    let mut rest = kept;
+    let mut text = String::new();
+    let mut inflater = Messages::default();
     let mut partial: Option<Frame> = None;
     while let Some(frame) = next_frame(&mut rest) {
         if frame.opcode >= CLOSE {

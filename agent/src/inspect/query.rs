@@ -39,7 +39,9 @@ pub(crate) async fn handle(ring: &Arc<Ring>, path: &str, query: &str, wait: Dura
         return Ok(json(&news(ring, query, wait).await?));
     }
     let guard = ring.query_lock.clone().lock_owned().await;
-    let (ring, path, query) = (ring.clone(), path.to_owned(), query.to_owned());
+    let ring = ring.clone();
+    let path = path.to_owned();
+    let query = query.to_owned();
     // A query may search all recorded bodies, so it must not run on a thread that serves traffic.
     let task = spawn_blocking(move || {
         let response = run_query(&ring, &path.split('/').collect::<Vec<_>>(), &query);
@@ -170,7 +172,8 @@ mod tests {
         let ring = Arc::new(Ring::new(&InspectConfig::default()));
         for _ in 0..DEFAULT_LIMIT + 30 {
             let path = "/".parse().unwrap();
-            let (host, headers) = (String::new(), HeaderMap::new());
+            let host = String::new();
+            let headers = HeaderMap::new();
             let request_head = RequestHead { method: Method::GET, path, host, headers, upgrade: None };
             RecordedRequest::begin(&ring, "a", request_head, None)
                 .unwrap()

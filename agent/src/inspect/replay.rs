@@ -172,8 +172,8 @@ async fn send_request(
     let route = service.route(&service_request)?;
     let pool = route.map_or(pool, |route| &route.pool);
     let response_rewrite = service.rewrite(&mut service_request, route, Some(pool))?;
-    let (method, timeout) =
-        (service_request.method.clone(), service_request.response_timeout(service.timeout));
+    let method = service_request.method.clone();
+    let timeout = service_request.response_timeout(service.timeout);
     let exchange = Box::pin(pool.send(&service_request, body.into(), &|_, _| {}));
     let responded =
         async { Progress::default().with(timeout, exchange).await.ok_or_else(connect::timed_out) };

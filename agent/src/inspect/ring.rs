@@ -116,7 +116,9 @@ impl Ring {
     pub(super) fn clear(&self) {
         // Free the exchanges after releasing the lock.
         let all = std::mem::take(&mut *self.kept.lock());
-        all.iter().for_each(|exchange| exchange.evict());
+        for exchange in &all {
+            exchange.evict();
+        }
         self.notify_change();
     }
 

@@ -89,7 +89,8 @@ impl Handler {
     /// A pool of in-memory HTTP/1.1 connections to the service, for one request. Upgrades need it: frameworks take the
     /// upgraded connection from hyper's `OnUpgrade`, which only hyper's server can create.
     pub(crate) fn over_http1(&self, headers: &HeaderMap) -> Pool {
-        let (handler, client) = (self.clone(), self.client(headers));
+        let handler = self.clone();
+        let client = self.client(headers);
         let connect = move || -> Connecting { Box::pin(ready(Ok(handler.clone().connect(client)))) };
         Pool::custom(Arc::new(connect), IdleLimits::default(), 1)
     }

@@ -43,7 +43,8 @@ impl HealthState {
         if self.streak < threshold && !first {
             return false;
         }
-        (self.healthy, self.streak) = (passed, 0);
+        self.healthy = passed;
+        self.streak = 0;
         true
     }
 }
@@ -54,7 +55,8 @@ pub(crate) async fn probe(
     config: Health,
     unhealthy: watch::Sender<UnhealthyEndpoints>,
 ) {
-    let (mut state, endpoint) = (HealthState::new(), service.endpoint.to_string());
+    let mut state = HealthState::new();
+    let endpoint = service.endpoint.to_string();
     loop {
         let outcome = timeout(config.timeout, check(&service, &config.question)).await;
         let result = outcome.unwrap_or_else(|_| Err("timed out".into()));
@@ -105,7 +107,8 @@ mod tests {
 
     #[test]
     fn state_changes_at_the_threshold() {
-        let (mut state, config) = (HealthState::new(), config(2, 3));
+        let mut state = HealthState::new();
+        let config = config(2, 3);
         let mut states = |results: &[bool]| {
             results.iter().map(|passed| (state.record(*passed, &config), state.healthy)).collect::<Vec<_>>()
         };
@@ -121,7 +124,9 @@ mod tests {
         for seed in 0..300 {
             let mut rng = StdRng::seed_from_u64(seed);
             let config = config(rng.random_range(1..5), rng.random_range(1..5));
-            let (mut state, mut row, mut last) = (HealthState::new(), 0, true);
+            let mut state = HealthState::new();
+            let mut row = 0;
+            let mut last = true;
             for n in 0..200 {
                 let passed = rng.random_bool(0.5);
                 row = if passed == last { row + 1 } else { 1 };

@@ -164,7 +164,9 @@ impl RequestRewriter {
             // It may name the service directly and so escape the prefix.
             return if self.prefix.is_empty() { Ok(()) } else { Err(AgentFailure::PathOutside) };
         };
-        if let Some(url) = Url::parse(&mapped).filter(|_| client.scheme != self.scheme) {
+        if let Some(url) = Url::parse(&mapped)
+            && client.scheme != self.scheme
+        {
             // Radicale compares the destination's port with this one.
             let port = split_port(url.authority).1.unwrap_or(default_port(self.scheme));
             head.headers.insert(FORWARDED_PORT, port.into());
@@ -317,8 +319,8 @@ impl ResponseRewriter {
 
     /// The public authority of another port of the service's host, if the client has used a `PORT--NAME` host.
     fn port_host(&self, authority: &str) -> Option<String> {
-        let ((host, port), (requested, name)) =
-            (split_port(authority), self.client.authority.split_once("--")?);
+        let (host, port) = split_port(authority);
+        let (requested, name) = self.client.authority.split_once("--")?;
         let is_sibling = self.addr.as_ref()?.port()?.as_str() == requested && self.is_own_host(host);
         is_sibling.then(|| format!("{}--{name}", port.unwrap_or(default_port("http"))))
     }
@@ -353,7 +355,8 @@ impl ResponseRewriter {
 
 /// Whether a host is the domain or one of its subdomains.
 fn is_within(host: &str, domain: &str) -> bool {
-    let (host, domain) = (host.to_ascii_lowercase(), domain.trim_start_matches('.').to_ascii_lowercase());
+    let host = host.to_ascii_lowercase();
+    let domain = domain.trim_start_matches('.').to_ascii_lowercase();
     !domain.is_empty()
         && host.strip_suffix(&domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }

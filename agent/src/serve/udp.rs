@@ -49,7 +49,8 @@ pub(crate) async fn serve(
             return counted.done(reply(&mut respond, &head.method, (None, request_id), failure));
         }
     };
-    let (up, down) = (AtomicU64::new(0), AtomicU64::new(0));
+    let up = AtomicU64::new(0);
+    let down = AtomicU64::new(0);
     if let Ok(send) = respond.send_response(Response::new(()), false) {
         let (mut reader, mut writer) = tokio::io::split(TunnelStream::new(send, body, Bytes::new()));
         tokio::select! {

@@ -60,7 +60,8 @@ async fn four_responses(tunnel: &Tunnel) -> String {
 
 #[tokio::test]
 async fn replica_gets_its_share_once_it_listens() {
-    let (mut tasks, late) = (JoinSet::new(), TcpSocket::new_v4().unwrap());
+    let mut tasks = JoinSet::new();
+    let late = TcpSocket::new_v4().unwrap();
     late.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let early = replica(TcpListener::bind("127.0.0.1:0").await.unwrap(), "a", &mut tasks);
     let tunnel =
@@ -72,7 +73,8 @@ async fn replica_gets_its_share_once_it_listens() {
 
 #[tokio::test]
 async fn only_a_retryable_request_fails_over_after_it_was_sent() {
-    let (mut tasks, mut replicas) = (JoinSet::new(), Vec::new());
+    let mut tasks = JoinSet::new();
+    let mut replicas = Vec::new();
     for name in ["", "b"] {
         replicas.push(replica(TcpListener::bind("127.0.0.1:0").await.unwrap(), name, &mut tasks));
     }
@@ -119,7 +121,8 @@ async fn a_refusal_names_the_endpoint_for_a_host() {
 
 #[test]
 fn file_wins_and_a_bad_listener_affects_no_other() {
-    let (registry, factory) = (Registry::default(), factory());
+    let registry = Registry::default();
+    let factory = factory();
     let reconciler = Reconciler::new(registry.clone(), factory, &AgentConfig::default(), Vec::new());
     let listeners = vec![
         found("bad name", &[]),
@@ -172,7 +175,8 @@ fn only_what_the_nodes_know_registers_a_listener_again() {
 /// Otherwise a rollout would stop the old agent before the new one serves.
 #[test]
 fn agent_is_ready_once_a_node_has_responded_to_its_first_listeners() {
-    let (registry, mut config) = (Registry::default(), AgentConfig::default());
+    let registry = Registry::default();
+    let mut config = AgentConfig::default();
     config.discovery.docker = Some(DockerConfig::default());
     let reconciler = Reconciler::new(registry.clone(), factory(), &config, Vec::new());
     let update = |endpoints: &[&str]| {

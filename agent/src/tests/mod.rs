@@ -96,7 +96,9 @@ impl Tunnel {
             }
         }
         let services = Services::default();
-        all.into_iter().for_each(|service| services.insert(0, service));
+        for service in all {
+            services.insert(0, service);
+        }
         let streams = Streams::new(None);
         let serving = streams.clone();
         let settings = piko_tunnel::Settings::from(&config.tunnel);
@@ -144,7 +146,8 @@ async fn read(response: ResponseFuture) -> Received {
             return Received { status: 0, headers: HeaderMap::new(), body: String::new(), complete: false };
         };
         let (parts, mut body) = response.into_parts();
-        let (mut text, mut complete) = (Vec::new(), true);
+        let mut text = Vec::new();
+        let mut complete = true;
         while let Some(data) = body.data().await {
             match data {
                 Ok(data) => text.extend_from_slice(&data),

@@ -73,7 +73,8 @@ async fn serve(stream: TcpStream, connection: usize, log: &Mutex<Vec<Read>>) -> 
     for served in 0.. {
         let Some(head) = read_head(&mut stream).await? else { return Ok(()) };
         let mut words = head.split(' ');
-        let (method, path) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let method = words.next().unwrap_or_default();
+        let path = words.next().unwrap_or_default();
         if !words.next().is_some_and(|word| word.starts_with("HTTP/1.1\r\n")) || !path.starts_with('/') {
             return Err(std::io::Error::other(format!("a request line {head:?}")));
         }
@@ -133,7 +134,8 @@ async fn read_body(stream: &mut BufReader<TcpStream>, head: &str) -> std::io::Re
         let values: Vec<_> = lines.filter(|(n, _)| n.eq_ignore_ascii_case(name)).map(|(_, v)| v).collect();
         values
     };
-    let (lengths, codings) = (field("content-length"), field("transfer-encoding"));
+    let lengths = field("content-length");
+    let codings = field("transfer-encoding");
     if lengths.len() + codings.len() > 1 {
         return Err(std::io::Error::other(format!("two framings in {head:?}")));
     }

@@ -33,7 +33,8 @@ fn refusal(status: &watch::Receiver<Status>) -> String {
 #[tokio::test]
 async fn each_node_must_confirm_the_policy_before_its_streams_are_served() {
     let registry = Registry::default();
-    let (mut new, mut old) = (tunnel(&registry), tunnel(&registry));
+    let mut new = tunnel(&registry);
+    let mut old = tunnel(&registry);
     let (id, status) = add(&registry);
     for tunnel in [&mut new, &mut old] {
         assert!(matches!(tunnel.updates().await[..], [Message::Listen { .. }]));
@@ -94,16 +95,15 @@ async fn a_refusal_after_a_reconnect_keeps_the_tunnel_and_is_retried() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_reaches_the_listener_whose_policy_it_has_passed() {
     let registry = Registry::default();
-    let (reconciler, mut tunnel) = (
-        Reconciler::new(registry.clone(), factory(), &AgentConfig::default(), Vec::new()),
-        tunnel(&registry),
-    );
+    let reconciler = Reconciler::new(registry.clone(), factory(), &AgentConfig::default(), Vec::new());
+    let mut tunnel = tunnel(&registry);
     let reload = |port: &str, allow_ips: &[&str]| {
         let allow_ips = allow_ips.iter().map(|ip| ip.to_string()).collect();
         let listeners = vec![ListenerConfig { allow_ips, ..ListenerConfig::new("e", port, Protocol::Tcp) }];
         reconciler.reload(&AgentConfig { listeners, ..AgentConfig::default() }).unwrap()
     };
-    let (services, start) = (tunnel.services.clone(), Instant::now());
+    let services = tunnel.services.clone();
+    let start = Instant::now();
     let reached =
         |tag| services.get("e", || tag, || start).map(|service| service.addr.replace("tcp://localhost:", ""));
     reload("1", &[]);

@@ -18,10 +18,12 @@ pub(super) const MAX_WARNINGS: usize = 16;
 
 /// Logs where clients reach the listener, or why they cannot.
 pub(super) fn urls(entry: &Entry, public: &Public) {
-    let (endpoint, service) = (entry.service.endpoint.as_str(), entry.service.addr.as_str());
+    let endpoint = entry.service.endpoint.as_str();
+    let service = entry.service.addr.as_str();
     let url = public.url.as_deref().map(|url| entry.service.client_url(url));
-    let (url, address) = (url.as_deref(), public.address.as_deref());
-    let proxy = public.proxy.as_deref().filter(|_| url.is_none());
+    let url = url.as_deref();
+    let address = public.address.as_deref();
+    let proxy = if url.is_none() { public.proxy.as_deref() } else { None };
     let reason = public.no_url.as_deref().or(proxy.is_none().then_some(NO_REASON));
     let no_url = if public.has_address() { None } else { reason };
     if entry.required {
@@ -47,7 +49,8 @@ pub(super) fn check_timeout(service: &Service, node_ms: u64) {
 
 /// Logs a node's warning, once for all tunnels.
 pub(super) fn warning(entry: &Entry, code: &str, message: &str) {
-    let (endpoint, message) = (entry.service.endpoint.as_str(), printable(message));
+    let endpoint = entry.service.endpoint.as_str();
+    let message = printable(message);
     entry.status.send_if_modified(|status| {
         if entry.service.is_closed || status.warnings.len() >= MAX_WARNINGS || status.warnings.contains(&message) {
             return false;

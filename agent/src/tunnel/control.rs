@@ -53,7 +53,8 @@ impl Control<'_> {
     /// Runs until the tunnel reaches [`Role::Finishing`]. Called again, it reports to the supervisor from then on. The
     /// session must be polled meanwhile.
     pub(super) async fn run(&mut self) -> Result<(), SessionError> {
-        let (line, streams) = (self.line, self.streams);
+        let line = self.line;
+        let streams = self.streams;
         loop {
             let role = line.role();
             let outgoing = tokio::select! {
@@ -190,7 +191,8 @@ fn health_updates(
     now: &UnhealthyEndpoints,
 ) -> Vec<Message> {
     let updates = listeners.known().filter_map(|entry| {
-        let (id, endpoint) = (entry.id, entry.service.endpoint.as_str());
+        let id = entry.id;
+        let endpoint = entry.service.endpoint.as_str();
         let healthy = !now.contains(endpoint);
         let changed = healthy == before.contains(endpoint);
         changed.then_some(Message::Health { inflight: 0, id: Some(id), healthy: Some(healthy) })

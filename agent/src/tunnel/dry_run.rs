@@ -54,7 +54,8 @@ async fn exchange(mut control: ControlStream, requests: &[Message]) -> Result<De
         Ok::<_, SessionError>(())
     };
     let receive = async {
-        let (mut decisions, mut warnings) = (Vec::new(), Vec::new());
+        let mut decisions = Vec::new();
+        let mut warnings = Vec::new();
         while decisions.len() < requests.len() {
             match receiver.recv().await?.ok_or(SessionError::Closed)? {
                 Message::Warning { message, .. } if warnings.len() < MAX_WARNINGS => {

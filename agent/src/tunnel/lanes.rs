@@ -110,7 +110,8 @@ impl Lanes {
         for attempt in 0..attempts {
             self.tunnel.until_suspended(false).await;
             let permit = self.cluster.connections.for_lane()?;
-            let (settings, streams) = (self.settings.clone(), self.streams.clone());
+            let settings = self.settings.clone();
+            let streams = self.streams.clone();
             let lane = Tunnel::lane(
                 self.cluster.clone(),
                 settings,

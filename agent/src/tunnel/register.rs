@@ -26,7 +26,8 @@ pub(super) async fn listen(
     (sender, receiver): (&mut ControlSender, &mut ControlReceiver),
 ) -> Result<(), AgentError> {
     let host = registrations.dialed_host.take();
-    let (messages, sent) = (registrations.start(), Notify::new());
+    let messages = registrations.start();
+    let sent = Notify::new();
     let send = async {
         sender.send(&Message::Features { retry_admission: true, details: true, host }).await?;
         send_all(sender, &messages).await?;
@@ -145,8 +146,8 @@ mod tests {
             let (mut session, control) =
                 AgentSession::handshake(Box::new(agent) as BoxIo, &settings).await.unwrap();
             let (mut sender, mut receiver) = control.split();
-            let (mut registrations, mut held) =
-                (Registrations::new("node".parse().unwrap(), listeners), Vec::new());
+            let mut registrations = Registrations::new("node".parse().unwrap(), listeners);
+            let mut held = Vec::new();
             tokio::select! {
                 done = listen(&mut registrations, (&mut sender, &mut receiver)) => done,
                 ended = hold_streams(&mut session, &mut held) => panic!("{ended}"),

@@ -128,7 +128,8 @@ impl Registrations {
         let successors: HashSet<_> = added.iter().map(|entry| &entry.service.endpoint).collect();
         let mut replaced = HashMap::new();
         for entry in &removed {
-            let (id, endpoint) = (entry.id, &entry.service.endpoint);
+            let id = entry.id;
+            let endpoint = &entry.service.endpoint;
             self.pending.remove(&id);
             self.claiming.remove(&id);
             self.refused.retain(|refused| refused.id != id);
@@ -202,8 +203,8 @@ impl Registrations {
                     needs_credentials: details.needs_credentials,
                     ..Public::from_node(url.as_deref(), proxy.as_deref())
                 };
-                if let Some(timeout) =
-                    details.timeout_ms.filter(|_| entry.status.borrow().first_response.is_none())
+                if let Some(timeout) = details.timeout_ms
+                    && entry.status.borrow().first_response.is_none()
                 {
                     announce::check_timeout(&entry.service, timeout);
                 }
@@ -251,7 +252,8 @@ impl Registrations {
     }
 
     fn check_policy(&self, service: &Service, policy_enforced: bool, priority: u8) -> Result<(), String> {
-        let (node_id, endpoint) = (&self.node_id, &service.endpoint);
+        let node_id = &self.node_id;
+        let endpoint = &service.endpoint;
         if service.policy.is_some() && !policy_enforced {
             let has_destinations = service.policy.as_ref().is_some_and(|policy| policy.destinations);
             let keys = if has_destinations { "the destinations" } else { "allow_ips and logins" };
@@ -272,7 +274,8 @@ impl Registrations {
 
     fn granted(&mut self, entry: &Entry, public: Public, port: Option<u16>) {
         let service = &entry.service;
-        let (node_id, endpoint) = (&self.node_id, &service.endpoint);
+        let node_id = &self.node_id;
+        let endpoint = &service.endpoint;
         let wants_port = service.remote_port.is_some();
         if port.is_none() && public.hosts.is_empty() && (wants_port || !service.hosts.is_empty()) {
             let (code, key) =
@@ -303,7 +306,8 @@ impl Registrations {
 
     /// Records a refusal, and logs it unless it repeats the last one.
     fn report(&mut self, entry: &Entry, public: Public, code: &str, message: &str) {
-        let (endpoint, reason) = (entry.service.endpoint.as_str(), printable(message));
+        let endpoint = entry.service.endpoint.as_str();
+        let reason = printable(message);
         if self.public.get(endpoint).and_then(|last| last.refused.as_ref()) != Some(&reason) {
             warn!(node.id = %self.node_id, endpoint, code, reason = reason.as_str(), "listener refused");
         }

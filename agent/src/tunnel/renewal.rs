@@ -32,7 +32,9 @@ pub(crate) struct Renewal {
 
 impl Renewal {
     pub(crate) fn new(mut source: Option<watch::Receiver<Source>>) -> Renewal {
-        source.iter_mut().for_each(watch::Receiver::mark_changed);
+        if let Some(source) = &mut source {
+            source.mark_changed();
+        }
         Renewal {
             source,
             next_poll: Instant::now(),

@@ -57,7 +57,8 @@ impl Resumer {
     }
 
     async fn run(self, ping_interval: Duration) {
-        let (mut attempt, node_id) = (0, &self.ticket.owner);
+        let mut attempt = 0;
+        let node_id = &self.ticket.owner;
         loop {
             tokio::select! {
                 () = self.session.line.until(|line| line.link().is_down()) => {}
@@ -89,7 +90,8 @@ impl Resumer {
     /// Pings while streams are open, and until the node has their last bytes. Never returns.
     async fn ping(&self, interval: Duration) {
         let mut changes = self.cluster.path_changes.subscribe();
-        let (mut bytes_read, mut read_at) = (0, Instant::now());
+        let mut bytes_read = 0;
+        let mut read_at = Instant::now();
         loop {
             tokio::select! {
                 () = sleep(if read_at.elapsed() < INTERACTIVE { interval / 2 } else { interval }) => {
@@ -97,7 +99,8 @@ impl Resumer {
                         self.session.line.send(Event::Ping);
                     }
                     if let Some(bytes) = (self.session.bytes_read)().filter(|bytes| *bytes != bytes_read) {
-                        (bytes_read, read_at) = (bytes, Instant::now());
+                        bytes_read = bytes;
+                        read_at = Instant::now();
                     }
                 }
                 // The supervisor probes the tunnels.
@@ -113,7 +116,8 @@ impl Resumer {
         if !self.session.delivery.is_pending() {
             self.after_tunnel().await;
         }
-        let (mut refused_since, mut reached) = (None, Some(Notice::Reached(Resumption::Refused)));
+        let mut refused_since = None;
+        let mut reached = Some(Notice::Reached(Resumption::Refused));
         let mut is_owner_missing = false;
         let mut replace_at = Some(Instant::now() + REPLACE_AFTER);
         loop {
@@ -131,7 +135,8 @@ impl Resumer {
                 }
             };
             debug!(node.id = self.ticket.owner, %error, "failed to resume");
-            let (verdict, Session { line, tunnel, .. }) = (Verdict::of(&error), &*self.session);
+            let verdict = Verdict::of(&error);
+            let Session { line, tunnel, .. } = &*self.session;
             let is_refused = match verdict {
                 Verdict::Gone => return Err(error),
                 Verdict::Refused => true,
@@ -216,7 +221,10 @@ impl Resumer {
         }
         let hedges = async {
             let mut delays = HEDGE_DELAYS.into_iter().cycle().map(Duration::from_secs);
-            let mut overdue = || Box::pin(self.overdue(delays.next().filter(|_| may_hedge)));
+            let mut overdue = || {
+                let delay = if may_hedge { delays.next() } else { None };
+                Box::pin(self.overdue(delay))
+            };
             overdue().await;
             loop {
                 self.after_tunnel().await;
@@ -243,8 +251,8 @@ impl Resumer {
     }
 
     async fn overdue(&self, delay: Option<Duration>) {
-        let (handshake, mut changes) =
-            (ROUND_TRIPS * self.session.line.min_rtt(), self.cluster.path_changes.subscribe());
+        let handshake = ROUND_TRIPS * self.session.line.min_rtt();
+        let mut changes = self.cluster.path_changes.subscribe();
         tokio::select! {
             () = sleep(handshake + delay.unwrap_or_default()), if delay.is_some() => {}
             _ = async { tokio::join!(changes.changed(), sleep(handshake + HEDGE_AFTER_CHANGE)) } => {}

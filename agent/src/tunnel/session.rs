@@ -102,7 +102,8 @@ impl Tunnel {
         if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&dialed.0.node_id)) {
             return Ok(DialResult::Known);
         }
-        let (streams, round_trip) = (streams.of_tunnel(dialed.0.traces), dialed.0.round_trip);
+        let streams = streams.of_tunnel(dialed.0.traces);
+        let round_trip = dialed.0.round_trip;
         let mut tunnel = Tunnel::begin(&cluster, dialed, &settings, streams, listeners, None, permit).await?;
         tunnel.registrations.dialed_host = cluster.plain_host();
         tunnel.register(round_trip).await?;
@@ -202,7 +203,8 @@ impl Tunnel {
         // The control stream makes progress only while the session is polled. The node may also send requests for
         // listeners that are already registered. Those wait until it has confirmed every policy.
         let has_policy = registrations.listeners.known().any(|entry| entry.service.policy.is_some());
-        let (mut held, line) = (Vec::new(), session.line().clone());
+        let mut held = Vec::new();
+        let line = session.line().clone();
         // No replacement is dialed meanwhile, so this cannot wait long to be resumed.
         let lost = stays_suspended(&line, RESUME_HEAD_START + 5 * round_trip);
         tokio::select! {
@@ -223,8 +225,9 @@ impl Tunnel {
 
     /// Serves streams until the tunnel ends. The supervisor retires or drains it by advancing its role.
     pub(crate) async fn serve(self, mut supervisor: SupervisorChannels) -> SessionError {
-        let (line, services, is_resumable) =
-            (self.line(), self.registrations.services.clone(), self.is_resumable());
+        let line = self.line();
+        let services = self.registrations.services.clone();
+        let is_resumable = self.is_resumable();
         let Tunnel { mut session, sender, receiver, streams, registrations, resumer_notices, .. } = self;
         line.advance(Role::Serving);
         // A node assumes every listener is healthy, so report the current state first.
@@ -260,7 +263,8 @@ impl Tunnel {
 
     /// Serves a lane until it ends. It finishes with its `tunnel`, or when the node ends its control stream.
     pub(crate) async fn serve_lane(mut self, services: Services, tunnel: Arc<Line>) -> SessionError {
-        let (line, is_resumable) = (self.line(), self.is_resumable());
+        let line = self.line();
+        let is_resumable = self.is_resumable();
         line.advance(Role::Serving);
         tokio::select! {
             ended = accept_all(&mut self.session, &services, &self.streams) => return ended,
@@ -384,11 +388,9 @@ mod tests {
                     registrations: Registrations::new("node".parse().unwrap(), listeners),
                 };
                 tunnel.line().advance(Role::Finishing);
-                let (notices, grants, unhealthy) = (
-                    mpsc::channel(1).0,
-                    mpsc::channel(1).0,
-                    tokio::sync::watch::channel(Default::default()).1,
-                );
+                let notices = mpsc::channel(1).0;
+                let grants = mpsc::channel(1).0;
+                let unhealthy = tokio::sync::watch::channel(Default::default()).1;
                 tunnel
                     .serve(SupervisorChannels {
                         id: 1,

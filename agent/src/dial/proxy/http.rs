@@ -96,8 +96,8 @@ mod tests {
     use crate::dial::proxy::tests::scripted;
 
     async fn connect(response: &str) -> (std::result::Result<String, String>, Vec<u8>) {
-        let (authorization, agent) =
-            (HeaderValue::from_static("Basic YTpi"), HeaderValue::from_static("test"));
+        let authorization = HeaderValue::from_static("Basic YTpi");
+        let agent = HeaderValue::from_static("test");
         scripted(response.as_bytes(), |io| handshake(io, ("::1", 8001), Some(&authorization), &agent)).await
     }
 

@@ -165,7 +165,8 @@ mod tests {
         let (near, far) = duplex(1);
         let (mut from_client, mut to_client) = split(far);
         let client = async {
-            let (mut tunnel, mut payload) = (handshake(Box::new(near)).await?, String::new());
+            let mut tunnel = handshake(Box::new(near)).await?;
+            let mut payload = String::new();
             tunnel.read_to_string(&mut payload).await.map(|_| payload)
         };
         let reply = async {

@@ -225,7 +225,9 @@ impl Container {
         }
         let socket = SocketAddr::new(address.addr(), self.port(&labels)?);
         let config = labels.listener(endpoint, &labels.addr(socket)?)?;
-        if let Some(name) = self.labels.as_ref().and_then(find_guard).filter(|_| !labels.has_guard()) {
+        if let Some(name) = self.labels.as_ref().and_then(find_guard)
+            && !labels.has_guard()
+        {
             return Err(format!(
                 "{name}: has no effect here, and may be a guard; set piko.allow_ips, piko.basic_auth or \
                  piko.logins, or piko.allow_ips=0.0.0.0/0,::/0 for a public endpoint"
@@ -250,7 +252,9 @@ impl Container {
         let ports = self.ports.iter().flatten().filter(|port| port.r#type == transport);
         // A published port is listed once for each address of the host.
         let mut ports: BTreeSet<_> = ports.map(|port| port.private_port).collect();
-        if let (true, Some(details)) = (ports.is_empty(), &self.details) {
+        if ports.is_empty()
+            && let Some(details) = &self.details
+        {
             let exposed = details.config.exposed_ports.iter().flatten();
             ports.extend(exposed.filter_map(|(name, _)| {
                 name.strip_suffix(transport)?.strip_suffix('/')?.parse::<u16>().ok()

@@ -195,7 +195,8 @@ impl Events {
     /// Waits for more of the stream, and returns the events that it completes and that are understood. Cancel safe.
     pub(super) async fn more(&mut self) -> Result<Vec<Event>, EngineError> {
         let frame = self.response.body.frame().await.ok_or(EngineError::Ended)??;
-        let (data, mut events) = (frame.into_data().unwrap_or_default(), Vec::new());
+        let data = frame.into_data().unwrap_or_default();
+        let mut events = Vec::new();
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             self.partial_line.extend_from_slice(part);
             if part.ends_with(b"\n") || self.partial_line.len() > MAX_EVENT {

@@ -55,7 +55,9 @@ impl Inventory {
 
     /// For a gap in the events, in which a container may have started again.
     pub(super) fn forget_signals(&mut self) {
-        self.containers.iter_mut().for_each(|container| container.signaled_at = None);
+        for container in &mut self.containers {
+            container.signaled_at = None;
+        }
     }
 
     pub(super) fn listing(&mut self, network: &str) -> Listing {

@@ -46,7 +46,9 @@ impl Services {
             groups.entry((container.project(), container.shared_labels())).or_default().push(container);
         }
         let mut groups: Vec<_> = groups.into_values().collect();
-        groups.iter_mut().for_each(|group| group.sort_by_key(|container| container.age()));
+        for group in &mut groups {
+            group.sort_by_key(|container| container.age());
+        }
         groups.sort_by_key(|group| group[0].age());
         let mut problems = Vec::new();
         let services = groups.iter().map(|group| Service::new(group, all, network, &mut problems)).collect();
@@ -93,7 +95,8 @@ impl Services {
         let hold = if previous.project.is_some() { COMPOSE_HOLD } else { HOLD };
         if previous.gone_since.is_none_or(|since| now < since + hold) && !previous.found.held.is_empty() {
             let reason = format!("has stopped, and keeps its names until {hold:?} after it is gone");
-            (previous.is_running, previous.found.closed) = (false, Some(Closed::Restarting(reason)));
+            previous.is_running = false;
+            previous.found.closed = Some(Closed::Restarting(reason));
             self.0.push(previous);
         }
     }

@@ -149,7 +149,8 @@ fn name_stays_with_its_compose_service() {
         });
         container(n, labels, json!({"State": state}))
     };
-    let (mut services, start) = (Services::default(), Instant::now());
+    let mut services = Services::default();
+    let start = Instant::now();
     services.listing(&parse(&[member(2, "live", "piko.hosts", "running")]), "", start);
     for (seconds, holder, expected) in [
         (0, Some(("piko.hosts", "running")), "live"),

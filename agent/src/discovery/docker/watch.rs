@@ -79,7 +79,8 @@ impl Docker {
     }
 
     async fn reconnect(&self, reconciler: &Reconciler, contact: &watch::Sender<Instant>) -> String {
-        let (mut backoff, mut inventory) = (RECONNECT, Inventory::default());
+        let mut backoff = RECONNECT;
+        let mut inventory = Inventory::default();
         loop {
             let Err(error) = self.watch(reconciler, &mut inventory, contact).await;
             let message = format!("{}: {error}", self.address);
@@ -123,7 +124,8 @@ impl Docker {
                         reconciler.update(Source::Docker, inventory.listing(&self.network));
                     }
                 }
-                (had_event, deadline) = (true, deadline.min(Instant::now() + DEBOUNCE));
+                had_event = true;
+                deadline = deadline.min(Instant::now() + DEBOUNCE);
             }
         }
     }

@@ -10,7 +10,8 @@ use crate::discovery::labels::is_for_piko;
 pub(in crate::discovery) fn find_guard(labels: &BTreeMap<String, String>) -> Option<&str> {
     let traefik = Traefik::new(labels);
     let (name, _) = labels.iter().filter(|(name, _)| !is_for_piko(name)).find(|(name, value)| {
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim();
         match &name.split('.').collect::<Vec<_>>()[..] {
             ["traefik", path @ ..] => traefik.restricts(path, value),
             ["pangolin", path @ ..] => pangolin_restricts(path, value),

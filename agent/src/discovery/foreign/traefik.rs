@@ -17,10 +17,14 @@ impl<'a> Traefik<'a> {
     pub(super) fn new(labels: &'a BTreeMap<String, String>) -> Traefik<'a> {
         let options = labels.iter().filter_map(|(label, value)| {
             let (prefix, rest) = label.split_at_checked(MIDDLEWARES.len())?;
-            let (name, key) = rest.split_once('.').filter(|_| prefix.eq_ignore_ascii_case(MIDDLEWARES))?;
+            if !prefix.eq_ignore_ascii_case(MIDDLEWARES) {
+                return None;
+            }
+            let (name, key) = rest.split_once('.')?;
             Some((name, key.to_ascii_lowercase(), value))
         });
-        let (options, mut traefik) = (Vec::from_iter(options), Traefik { harmless: HashSet::new() });
+        let options = Vec::from_iter(options);
+        let mut traefik = Traefik { harmless: HashSet::new() };
         for _ in 0..=MAX_CHAIN_DEPTH {
             let guards = options.iter().filter(|(_, key, value)| !traefik.is_harmless_option(key, value));
             let guards: HashSet<_> = guards.map(|(name, ..)| name.to_ascii_lowercase()).collect();

@@ -28,7 +28,8 @@ pub fn socks_handshake(input: &[u8]) {
         assert!(input[..consumed].ends_with(&destination.port.to_be_bytes()), "consumed the client's data");
         assert!(run(&input[..consumed - 1], 0, &access).accepted.is_none(), "accepted when truncated");
         // The destination and the token become header values.
-        let (text, token) = (destination.to_string(), session.credentials.token);
+        let text = destination.to_string();
+        let token = session.credentials.token;
         assert!(token.iter().chain([&text]).all(|value| value.bytes().all(|byte| byte.is_ascii_graphic())));
         assert_eq!(text.parse::<DestinationAddr>(), Ok(destination));
         if access.endpoint.is_none() {

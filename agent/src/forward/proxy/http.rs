@@ -55,7 +55,8 @@ struct Refusal {
 
 pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
     let connection = Connection { access, tunnel: Mutex::default(), origin: Mutex::default() };
-    let ((reader, writer), position) = (split(client), Arc::new(Mutex::new(Position::Path)));
+    let (reader, writer) = split(client);
+    let position = Arc::new(Mutex::new(Position::Path));
     let reader = TargetEncoder { reader: BufReader::new(reader), position: position.clone() };
     let client: BoxIo = Box::new(join(reader, writer));
     let service = service_fn(|request: Request<Incoming>| {
@@ -209,7 +210,10 @@ fn destination<B>(request: &Request<B>) -> Result<DestinationAddr, Refusal> {
 /// `USER:PASSWORD` from `Proxy-Authorization` (RFC 7617).
 fn basic_login(request: &HeaderMap) -> Option<String> {
     let (scheme, encoded) = request.get(header::PROXY_AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
-    let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let decoded = STANDARD.decode(encoded.trim()).ok()?;
     String::from_utf8(decoded).ok()
 }
 

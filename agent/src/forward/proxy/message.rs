@@ -41,8 +41,10 @@ pub(super) fn edit_response<B>(response: &mut Response<B>) {
 
 /// `Max-Forwards`, for the methods to which it applies (RFC 9110, section 7.6.2).
 pub(super) fn max_forwards<B>(request: &Request<B>) -> Option<u64> {
-    let applies = matches!(*request.method(), Method::OPTIONS | Method::TRACE);
-    request.headers().get(header::MAX_FORWARDS).filter(|_| applies)?.to_str().ok()?.parse().ok()
+    if !matches!(*request.method(), Method::OPTIONS | Method::TRACE) {
+        return None;
+    }
+    request.headers().get(header::MAX_FORWARDS)?.to_str().ok()?.parse().ok()
 }
 
 /// hyper rebuilds the framing from the headers that describe it.

@@ -58,20 +58,25 @@ pub(super) async fn handshake(client: &mut impl Io, access: &Access) -> Result<(
 
 async fn authenticate(client: &mut impl Io, access: &Access) -> Result<Session> {
     let methods = read_prefixed(client).await?;
-    if let Some(session) = access.session(None).filter(|_| methods.contains(&NO_AUTHENTICATION)) {
+    if let Some(session) = access.session(None)
+        && methods.contains(&NO_AUTHENTICATION)
+    {
         return client.write_all(&[VERSION, NO_AUTHENTICATION]).await.map(|()| session);
     }
     if !methods.contains(&PASSWORD) {
         return refuse(client, &[VERSION, NO_ACCEPTABLE_METHOD], "no supported login method").await;
     }
     client.write_all(&[VERSION, PASSWORD]).await?;
-    let (version, user, password) =
-        (client.read_u8().await?, read_prefixed(client).await?, read_password(client).await?);
+    let version = client.read_u8().await?;
+    let user = read_prefixed(client).await?;
+    let password = read_password(client).await?;
     let login = str::from_utf8(&user).ok().zip(str::from_utf8(&password).ok());
     // Only a node can verify the token, so an invalid one fails the request instead.
-    match access.session(login).filter(|_| version == PASSWORD_VERSION) {
-        Some(session) => client.write_all(&[PASSWORD_VERSION, 0]).await.map(|()| session),
-        None => refuse(client, &[PASSWORD_VERSION, 1], "invalid login").await,
+    match access.session(login) {
+        Some(session) if version == PASSWORD_VERSION => {
+            client.write_all(&[PASSWORD_VERSION, 0]).await.map(|()| session)
+        }
+        _ => refuse(client, &[PASSWORD_VERSION, 1], "invalid login").await,
     }
 }
 

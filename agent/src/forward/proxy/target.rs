@@ -26,7 +26,10 @@ impl Position {
     pub(super) fn after(request: &Request<Incoming>) -> Position {
         let may_switch =
             request.method() == Method::CONNECT || request.headers().contains_key(header::UPGRADE);
-        Position::Body(request.body().size_hint().exact().filter(|_| !may_switch).unwrap_or(u64::MAX))
+        if may_switch {
+            return Position::Body(u64::MAX);
+        }
+        Position::Body(request.body().size_hint().exact().unwrap_or(u64::MAX))
     }
 }
 
@@ -47,7 +50,8 @@ impl<R: AsyncBufRead + Unpin> AsyncRead for TargetEncoder<R> {
             *position = Position::Body(body.limit());
             return polled;
         }
-        let (buffered, mut used) = (ready!(Pin::new(&mut *reader).poll_fill_buf(cx))?, 0);
+        let buffered = ready!(Pin::new(&mut *reader).poll_fill_buf(cx))?;
+        let mut used = 0;
         let line = buffered.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
         for &byte in line.iter().take(out.remaining() / "%00".len()) {
             match (*position, byte) {

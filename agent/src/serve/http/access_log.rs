@@ -27,7 +27,8 @@ pub(super) struct Line {
 impl Line {
     /// Returns `None` if the access log is disabled.
     pub(super) fn begin<B>(service: &Service, request: &Request<B>) -> Option<Line> {
-        let (log, headers) = (&service.access_log, request.headers());
+        let log = &service.access_log;
+        let headers = request.headers();
         if log.config.disable {
             return None;
         }
@@ -52,7 +53,8 @@ impl Line {
         summary: ResponseSummary,
         failed: Option<AgentFailure>,
     ) {
-        let (log, status) = (&service.access_log, summary.status.as_u16());
+        let log = &service.access_log;
+        let status = summary.status.as_u16();
         if !log.wants(status, failed.is_some(), || request_id.map(|id| id.as_bytes())) {
             return;
         }

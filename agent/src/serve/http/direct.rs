@@ -37,7 +37,8 @@ pub(super) async fn serve(
     ctx: ListenerContext<'_>,
     handler: &Handler,
 ) -> Result<ResponseSummary, NoResponse> {
-    let (method, client) = (head.method.clone(), handler.client(&head.headers));
+    let method = head.method.clone();
+    let client = handler.client(&head.headers);
     let response_timeout = head.response_timeout(ctx.service.timeout);
     let stalled = stream.stalled();
     let (body, progress) = upload(stream, head.framing, &ctx);
@@ -87,12 +88,17 @@ async fn send(
     let first_byte_at = Some(Instant::now());
     let end = method == Method::HEAD || !has_content || body.is_end_stream();
     let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
-    let (sent, mut truncated) = (AtomicU64::new(0), None);
+    let sent = AtomicU64::new(0);
+    let mut truncated = None;
     if !end {
         let tap = ctx.tap(Direction::Down);
         let body = body.map_frame(|frame: Frame<Bytes>| {
-            frame.data_ref().into_iter().for_each(|data| count(&sent, data));
-            tap.iter().for_each(|tap| tap.on_frame(&frame));
+            if let Some(data) = frame.data_ref() {
+                count(&sent, data);
+            }
+            if let Some(tap) = &tap {
+                tap.on_frame(&frame);
+            }
             frame
         });
         let sending = Sender::new(stream, ctx.windows.clone()).body(body);

@@ -86,10 +86,14 @@ pub(crate) async fn serve(
     let mut head =
         ServiceRequest::parse(parts, stream.is_end_stream()).map(Box::new).map_err(AgentFailure::from);
     let selected = head.as_ref().map_or(Ok(None), |head| service.backend(head));
-    let (listener, mut service, mut ruled_pool, mut is_denied) = (service, service, None, false);
+    let listener = service;
+    let mut service = service;
+    let mut ruled_pool = None;
+    let mut is_denied = false;
     if let (Ok(Some(ruled)), Ok(head)) = (selected, &mut head) {
-        (service, ruled_pool, is_denied) =
-            (&ruled.service, ruled.service.target.pool(head), !ruled.allows(&head.headers));
+        service = &ruled.service;
+        ruled_pool = ruled.service.target.pool(head);
+        is_denied = !ruled.allows(&head.headers);
         unauthorized |= service.basic_auth.as_ref().is_some_and(|auth| !auth.authorize(&mut head.headers));
     }
     let backend = ruled_pool.as_deref().map_or(backend, Backend::Pool);
@@ -133,7 +137,8 @@ pub(crate) async fn serve(
         _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method, request_id.as_ref()).into()),
         Err(failure) => Err(failure.into()),
         Ok((response_rewriter, head)) => {
-            let (respond, ctx) = (&mut respond, ctx(response_rewriter));
+            let respond = &mut respond;
+            let ctx = ctx(response_rewriter);
             match (backend, head.upgrade.is_some()) {
                 (Backend::Refused(failure), _) => Err(failure.into()),
                 (Backend::Pool(pool), false) => plain::serve(head, stream, respond, ctx, pool).await,
@@ -192,7 +197,9 @@ pub(crate) async fn serve(
         }
     }
     counted.done(status);
-    spans.iter_mut().for_each(|spans| spans.finish(status, failed));
+    if let Some(spans) = &mut spans {
+        spans.finish(status, failed);
+    }
     if let Some(line) = line {
         line.write(service, (&method, request_id.as_ref()), summary, failed);
     }

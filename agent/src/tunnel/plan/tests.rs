@@ -42,7 +42,8 @@ impl Simulation {
 
     /// Runs for `millis`, with dials reaching `nodes` in rotation. Returns the actions taken.
     fn run(&mut self, millis: u64, nodes: &[&str]) -> Vec<String> {
-        let (end, mut nodes) = (self.now + Duration::from_millis(millis), nodes.iter().cycle());
+        let end = self.now + Duration::from_millis(millis);
+        let mut nodes = nodes.iter().cycle();
         let mut done = Vec::new();
         loop {
             match self.plan.next(self.now) {
@@ -249,7 +250,8 @@ fn last_tunnel_is_replaced_immediately() {
 fn short_lived_tunnels_back_off() {
     for wanted in [1, 2] {
         let mut sim = Simulation::new(wanted);
-        let (start, mut dials) = (sim.now, 0);
+        let start = sim.now;
+        let mut dials = 0;
         while sim.now < start + Duration::from_secs(60) {
             dials += sim.run(10, &["a", "b"]).iter().filter(|step| step.starts_with('+')).count();
             let open: Vec<_> = sim.plan.tunnels.iter().map(|tunnel| tunnel.id).collect();
@@ -334,7 +336,8 @@ fn converges_after_any_sequence_of_events() {
     for seed in 0..1000 {
         let mut rng = StdRng::seed_from_u64(seed);
         let wanted = rng.random_range(1..4);
-        let (mut plan, mut now) = (Plan::new(wanted, Instant::now()), Instant::now());
+        let mut plan = Plan::new(wanted, Instant::now());
+        let mut now = Instant::now();
         let mut dialing = false;
         for step in 0..400 {
             let calm = step > 250;
