@@ -68,9 +68,8 @@ impl Directory for ClusterDirectory {
 
     fn upstream_ids(&self, endpoint: &str) -> UpstreamIds {
         let router = self.router.get().and_then(Weak::upgrade);
-        let (Some(router), Some((listener, _))) = (router, self.listener(endpoint)) else {
-            return UpstreamIds::Known(Vec::new());
-        };
+        let Some(router) = router else { return UpstreamIds::Known(Vec::new()) };
+        let Some((listener, _)) = self.listener(endpoint) else { return UpstreamIds::Known(Vec::new()) };
         let routes = RouteId::all(&listener);
         if routes.iter().all(|route| router.knows_usable_agents(route)) {
             return UpstreamIds::Known(usable_ids(&router, &routes));
@@ -93,10 +92,9 @@ impl Directory for ClusterDirectory {
         max_body: usize,
     ) -> BoxFuture<'a, Result<Response<Bytes>, SendError>> {
         Box::pin(async move {
-            let (Some(router), Ok(endpoint)) = (self.router.get().and_then(Weak::upgrade), endpoint.parse())
-            else {
-                return Err(SendError::Unreachable("the node is not running".into()));
-            };
+            let not_running = || SendError::Unreachable("the node is not running".into());
+            let router = self.router.get().and_then(Weak::upgrade).ok_or_else(not_running)?;
+            let endpoint: EndpointKey = endpoint.parse().map_err(|_| not_running())?;
             let of_client = request.extensions().get::<Generation>();
             let generation = of_client.map_or_else(|| router.owners.generation(), |generation| generation.0);
             subrequest::send(&router, &endpoint, generation, request, max_body).await
@@ -148,7 +146,9 @@ impl Plugins {
         cache: Option<PathBuf>,
         store: Arc<StoreHandle>,
     ) -> Self {
-        let (host, starting, started) = (OnceLock::new(), Mutex::default(), Notify::new());
+        let host = OnceLock::new();
+        let starting = Mutex::default();
+        let started = Notify::new();
         Plugins { directory, registry, cache, store, host, starting, started }
     }
 

@@ -116,7 +116,8 @@ fn settings(config: &ProxyConfig, hosts: Arc<ReservationTable>) -> Settings<'_> 
 
 /// Like [`policy_settings`], with the dynamic entries.
 pub(crate) fn overlay_settings(overlay: &Overlay) -> Settings<'_> {
-    let (file, base) = (overlay.file(), settings(&overlay.config.proxy, overlay.hosts.clone()));
+    let file = overlay.file();
+    let base = settings(&overlay.config.proxy, overlay.hosts.clone());
     Settings {
         domains: base
             .domains

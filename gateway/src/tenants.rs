@@ -87,10 +87,11 @@ impl Tenants {
                 let auth = auth.filter(|auth| auth.is_enabled());
                 // An invalid entry closes its endpoints, but gives the ID no new owner.
                 if auth != keys[holder].as_deref() && !has_unknown_keys[holder] {
-                    (keys[holder], version.keys[holder]) = (auth.cloned().map(Arc::new), rand::random());
+                    keys[holder] = auth.cloned().map(Arc::new);
+                    version.keys[holder] = rand::random();
                 }
             }
-            let stored = overlay.document.as_ref().filter(|_| overlay.config.dynamic.store);
+            let stored = if overlay.config.dynamic.store { overlay.document.as_ref() } else { None };
             let revision = stored.and_then(|document| document.tenant_revision(&id));
             let proxy = overlay.config.proxy.tenants.get(id.as_str());
             let fingerprint =
@@ -112,7 +113,9 @@ impl Tenants {
                 .entry(id.clone())
                 .and_modify(|tenant| tenant.version.incarnation = Some(rand::random()));
         }
-        closed.difference(&self.closed).for_each(|tenant| warn!(%tenant, "{CLOSED}"));
+        for tenant in closed.difference(&self.closed) {
+            warn!(%tenant, "{CLOSED}");
+        }
         self.closed = closed;
     }
 
@@ -158,7 +161,8 @@ impl Tenants {
 
     /// Whether the ID may belong to someone else than in `previous`.
     pub(crate) fn may_have_new_owner(&self, id: &TenantId, previous: &Tenants) -> bool {
-        let (before, now) = (previous.version(Some(id)), self.version(Some(id)));
+        let before = previous.version(Some(id));
+        let now = self.version(Some(id));
         before.is_deleted_in(now) || before.has_other_agent_keys_in(now)
     }
 
@@ -181,7 +185,8 @@ impl TenantVersion {
 /// Identifies an owner by its keys, and also by its domains unless its agents have keys of their own. Nodes store and
 /// compare it, so it must not change between releases.
 fn fingerprint(domains: &[String], keys: &[Option<Arc<AuthConfig>>; 2]) -> u64 {
-    let domains = BTreeSet::from_iter(domains.iter().filter(|_| keys[Holder::Agent as usize].is_none()));
+    let has_agent_keys = keys[Holder::Agent as usize].is_some();
+    let domains = if has_agent_keys { BTreeSet::new() } else { BTreeSet::from_iter(domains) };
     let keys = keys
         .each_ref()
         .map(|auth| auth.as_deref().map(|auth| (key_material(auth), &auth.issuer, &auth.audience)));

@@ -71,7 +71,9 @@ impl Admin {
         let admin = Admin { port, stop: CancellationToken::new() };
         let stop = admin.stop.clone();
         admin.port.accept(listener, &Handle::current(), Placement::here, move |accepted| {
-            let (tls, state, stop) = (tls.clone(), state.clone(), stop.clone());
+            let tls = tls.clone();
+            let state = state.clone();
+            let stop = stop.clone();
             async move {
                 if let Some(accepted) = accepted.skip_proxy_header().await
                     && let Some(conn) = tls.open(accepted, LIMITS).await
@@ -92,11 +94,14 @@ impl Admin {
 }
 
 async fn serve(conn: Conn, client: Option<VerifiedClient>, state: Arc<State>, stop: CancellationToken) {
-    let (probes_only, watch) = (conn.permit().is_reserve(), conn.watch());
+    let probes_only = conn.permit().is_reserve();
+    let watch = conn.watch();
     let counts = conn.permit().counts().clone();
     let stop_streams = stop.child_token();
     let service = service_fn(|request| {
-        let (state, watch, stop) = (state.clone(), watch.clone(), stop_streams.clone());
+        let state = state.clone();
+        let watch = watch.clone();
+        let stop = stop_streams.clone();
         async move {
             // A read-only request stays evictable. Otherwise clients that queue for `/metrics` could hold every
             // connection, and probes would be refused.

@@ -106,8 +106,11 @@ async fn before_join(diagnostic: Option<Diagnostic>, path: &str, state: &State) 
             let _guard = state.query_lock.lock().await;
             Some(metrics(state, joining::is_diagnostic_metric))
         }
-        // Another node may have appeared meanwhile.
-        Some(Diagnostic::Nodes) => local(path, state).filter(|_| joining::is_alone(state)),
+        Some(Diagnostic::Nodes) => {
+            let response = local(path, state);
+            // Another node may have appeared meanwhile.
+            if joining::is_alone(state) { response } else { None }
+        }
         None => config_api::Resource::of(path).map(|_| config_api::refusal(WriteError::Starting)),
     };
     response.unwrap_or_else(commands::starting)

@@ -32,7 +32,8 @@ pub(super) async fn run(
                 // Spawned, because a TCP connection to an unresponsive node would block this loop. `Port::pull` has a
                 // timeout.
                 Action::Pull { from, epoch, have } if pulls.len() < MAX_PULLS => {
-                    let (gossip, table) = (gossip.clone(), table.clone());
+                    let gossip = gossip.clone();
+                    let table = table.clone();
                     pulls.spawn(async move {
                         if gossip.pull(from, epoch, have).await {
                             table.pulled(from, epoch);

@@ -33,7 +33,8 @@ static SENT: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
 ///
 /// The input serves as a packet, as a body, as changes to a sealed packet, and as an order of delivery.
 pub fn gossip_packet(input: &[u8]) {
-    let (mut plain, mut bytes) = (halves(RECEIVER, 1, None).1, input.to_vec());
+    let mut plain = halves(RECEIVER, 1, None).1;
+    let mut bytes = input.to_vec();
     if let Ok(packet) = plain.open(&mut bytes, SENDER) {
         assert!(packet.from == SENDER && input.ends_with(packet.body));
     }
@@ -43,13 +44,15 @@ pub fn gossip_packet(input: &[u8]) {
         assert_eq!(opened, Ok(Packet { kind: Kind::Membership, from: SENDER, body: input }));
     }
 
-    let (mut senders, mut seen) = (halves(RECEIVER, 1, Some(&*KEY)).1, BTreeSet::<u8>::new());
+    let mut senders = halves(RECEIVER, 1, Some(&*KEY)).1;
+    let mut seen = BTreeSet::<u8>::new();
     assert!(senders.open(&mut bytes, SENDER).is_err(), "accepted a forged packet");
     let (pairs, _) = input.as_chunks();
     for &[n, position] in pairs.iter().take(32) {
         let position = usize::from(position);
         let mut packet = SENT[usize::from(n)].clone();
-        let (mut modified, position) = (packet.clone(), position % packet.len());
+        let mut modified = packet.clone();
+        let position = position % packet.len();
         modified[position] ^= n.max(1);
         assert!(senders.open(&mut modified, SENDER).is_err(), "accepted a modified packet");
 

@@ -172,8 +172,11 @@ impl Gossip {
     ) -> Result<(Gossip, mpsc::UnboundedReceiver<Event>), String> {
         meta(&table)?;
         let (members_tx, members) = mpsc::unbounded_channel();
-        let (bind, advertise, max_packet) = (o.bind, o.advertise, o.max_packet_size);
-        let (key, own_table) = (o.key.clone(), table.clone());
+        let bind = o.bind;
+        let advertise = o.advertise;
+        let max_packet = o.max_packet_size;
+        let key = o.key.clone();
+        let own_table = table.clone();
         let insecure = o.insecure;
         // Open the port on the gossip runtime, so that its tasks run there.
         let opening = runtime.spawn(async move {
@@ -203,7 +206,8 @@ impl Gossip {
                 has_duplicate: has_duplicate.clone(),
             })
             .with_event_delegate(Events(members_tx));
-        let (transport, options) = (port.clone(), options(o));
+        let transport = port.clone();
+        let options = options(o);
         let starting =
             runtime.spawn(async move { Memberlist::with_delegate(delegate, transport, options).await });
         let memberlist = starting.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
@@ -232,7 +236,8 @@ impl Gossip {
 
     /// The other members that have this node's ID. They include an earlier process, until its crash is detected.
     pub(super) async fn members_with_own_id(&self) -> Vec<SocketAddr> {
-        let (own, members) = (self.table.local_id(), self.members.online_members().await);
+        let own = self.table.local_id();
+        let members = self.members.online_members().await;
         let same = members.iter().filter(|node| {
             decode_identity(node.meta().as_bytes()).is_some_and(|identity| identity.id == own)
         });

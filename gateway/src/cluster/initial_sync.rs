@@ -18,7 +18,8 @@ const WARN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Whether a node that memberlist has just joined becomes a member. One with this node's ID does not.
 pub(super) async fn finds_peer(table: &Table) -> bool {
-    let (mut changes, deadline) = (table.subscribe_changes(), Instant::now() + ALONE_TIMEOUT);
+    let mut changes = table.subscribe_changes();
+    let deadline = Instant::now() + ALONE_TIMEOUT;
     while table.first_table() == FirstTable::NoPeers {
         if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
             return false;
@@ -31,11 +32,13 @@ pub(super) async fn finds_peer(table: &Table) -> bool {
 /// succeeded, in which case a node is about to appear.
 pub(super) async fn table(table: &Table, joined: bool) {
     let mut changes = table.subscribe_changes();
-    let (mut seen, mut before) = (Instant::now(), None);
+    let mut seen = Instant::now();
+    let mut before = None;
     loop {
         let first = table.first_table();
         if before != Some(first) {
-            (seen, before) = (Instant::now(), Some(first));
+            seen = Instant::now();
+            before = Some(first);
         }
         let until = match first {
             FirstTable::Here if table.has_all_tables() => return,
@@ -88,7 +91,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waits_indefinitely_while_another_node_is_present() {
-        let (mine, other) = (new(), SocketAddr::from(OTHER));
+        let mine = new();
+        let other = SocketAddr::from(OTHER);
         mine.handle_event(Event::Up(other, identity("other")));
         let mut ready = pin!(table(&mine, true));
         assert!(timeout(Duration::from_secs(24 * 3600), &mut ready).await.is_err());
@@ -98,7 +102,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waits_for_the_table_of_every_node() {
-        let (mine, others) = (new(), [OTHER, ([10, 0, 0, 3], 8003)].map(SocketAddr::from));
+        let mine = new();
+        let others = [OTHER, ([10, 0, 0, 3], 8003)].map(SocketAddr::from);
         mine.handle_event(Event::Up(others[0], identity("second")));
         mine.handle_event(Event::Up(others[1], identity("third")));
         let mut ready = pin!(table(&mine, true));
@@ -117,7 +122,8 @@ mod tests {
         table(&new(), true).await;
         assert_eq!(start.elapsed(), ALONE_TIMEOUT, "waits for the joined node to appear");
 
-        let (mine, other) = (new(), SocketAddr::from(OTHER));
+        let mine = new();
+        let other = SocketAddr::from(OTHER);
         mine.handle_event(Event::Up(other, identity("other")));
         let mut ready = pin!(table(&mine, true));
         assert!(timeout(Duration::from_secs(60), &mut ready).await.is_err());

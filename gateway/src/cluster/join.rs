@@ -205,7 +205,8 @@ impl Joiner {
 
     async fn round(&self) -> Round {
         let mut round = Round { joined: 0, failures: Vec::new(), has_own: false };
-        let (mut missing, mut aliases) = (BTreeSet::new(), BTreeSet::new());
+        let mut missing = BTreeSet::new();
+        let mut aliases = BTreeSet::new();
         let has_own_family = |addr: &SocketAddr| addr.is_ipv4() == self.gossip.addr().is_ipv4();
         let in_touch: BTreeSet<_> = self.table.healthy_members().into_iter().collect();
         for name in &self.addresses {
@@ -230,7 +231,8 @@ impl Joiner {
             .map(|&addr| self.join(addr).map(move |result| (addr, result)))
             .collect();
         let mut joins = stream::iter(joins).buffer_unordered(MAX_CONCURRENT_JOINS);
-        let (mut failed, mut has_succeeded) = (Vec::new(), round.joined > 0);
+        let mut failed = Vec::new();
+        let mut has_succeeded = round.joined > 0;
         while let Some((addr, result)) = joins.next().await {
             has_succeeded |= result.is_ok();
             match result {

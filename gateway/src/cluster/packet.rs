@@ -186,7 +186,8 @@ impl Senders {
 
     fn open_sealed<'b>(&mut self, key: &ClusterKey, packet: &'b mut [u8]) -> Result<Packet<'b>, DropReason> {
         let (prefix, sealed) = packet.split_at_mut(PREFIX);
-        let (mut salt, mut number) = ([0; SALT], [0; 8]);
+        let mut salt = [0; SALT];
+        let mut number = [0; 8];
         salt.copy_from_slice(&prefix[1..=SALT]);
         number.copy_from_slice(&prefix[1 + SALT..]);
         let number = u64::from_be_bytes(number);
@@ -332,7 +333,8 @@ mod tests {
         let key = key("a secret of the tests");
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
         let (old, _) = halves(addr(1), 5, Some(&key));
-        let (kept, never_seen) = (old.seal(Kind::Table, b"a"), old.seal(Kind::Table, b"b"));
+        let kept = old.seal(Kind::Table, b"a");
+        let never_seen = old.seal(Kind::Table, b"b");
         assert!(receive(&mut senders, &kept, 1).is_ok());
         let (new, _) = halves(addr(1), 6, Some(&key));
         assert!(receive(&mut senders, &new.seal(Kind::Table, b"c"), 1).is_ok());
@@ -360,7 +362,8 @@ mod tests {
 
     #[test]
     fn unauthenticated_packets_are_rejected() {
-        let (key, other) = (key("a secret of the tests"), key("b secret of the tests"));
+        let other = key("b secret of the tests");
+        let key = key("a secret of the tests");
         let (sealer, mut own) = halves(addr(1), 1, Some(&key));
         let (_, mut senders) = halves(addr(2), 1, Some(&key));
         let (untrusted, _) = halves(addr(1), 1, Some(&other));

@@ -37,7 +37,9 @@ impl Members {
     pub(crate) fn remove(&self, addr: SocketAddr) {
         let mut members = self.0.lock();
         members.remove(&addr);
-        members.values().for_each(|other| other.handle_event(Event::Down(addr)));
+        for other in members.values() {
+            other.handle_event(Event::Down(addr));
+        }
     }
 
     fn perform(&self, action: Action, addr: SocketAddr, table: &Table) -> Option<()> {

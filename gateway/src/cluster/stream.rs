@@ -154,7 +154,8 @@ impl Reader {
         if !self.read {
             let frame = read_frame(&mut self.io, MAX_MEMBERSHIP).await?.ok_or(ErrorKind::UnexpectedEof)?;
             check(&frame)?;
-            (self.message, self.read) = (frame, true);
+            self.message = frame;
+            self.read = true;
         }
         Ok(&mut self.message)
     }

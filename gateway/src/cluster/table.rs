@@ -196,7 +196,8 @@ impl Table {
 
     /// Like [`Table::nodes`], but the missing nodes are those of [`Table::other_members`].
     pub(crate) fn expected_nodes(&self) -> Vec<NodeView> {
-        let (mut nodes, others) = (self.nodes(), self.other_members());
+        let mut nodes = self.nodes();
+        let others = self.other_members();
         nodes.retain(|node| {
             node.status != Status::Unreachable
                 || others.iter().any(|other| other.gossip_addr == node.gossip_addr)
@@ -332,7 +333,8 @@ impl Table {
         let before = (replicator.changes(), replicator.timeout());
         // Read the clock under the lock, so that the replicator's time is monotonic.
         let done = edit(&mut replicator, self.start.elapsed());
-        let (changes, timeout) = (replicator.changes(), replicator.timeout());
+        let changes = replicator.changes();
+        let timeout = replicator.timeout();
         let wake = timeout < before.1 || replicator.has_actions();
         drop(replicator);
         if wake {
@@ -348,7 +350,8 @@ impl Table {
 /// The known nodes without their tables. One that has crashed and returned at another address is unreachable at the old
 /// one as soon as its links are gone, which is before gossip notices.
 fn members(state: &State) -> Vec<NodeView> {
-    let (mut nodes, active) = (state.nodes_without_endpoints(), state.active_remotes());
+    let mut nodes = state.nodes_without_endpoints();
+    let active = state.active_remotes();
     for old in &active {
         if active.iter().any(|new| new.id == old.id && new.epoch > old.epoch)
             && !state.is_linked(old)

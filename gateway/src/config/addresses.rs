@@ -72,7 +72,7 @@ impl Addresses {
     pub(crate) fn urls(&self, endpoint: &EndpointKey, protocol: Protocol, hosts: &[String]) -> Public {
         let public = self.by_name(endpoint);
         if protocol == Protocol::Tcp {
-            let own = public.url.filter(|_| !self.orders_each_name);
+            let own = if self.orders_each_name { None } else { public.url };
             return Public { proxy: public.proxy.or(own).or_else(|| self.forward_url(endpoint)), url: None };
         }
         let host = hosts.iter().find(|host| !host.starts_with('*'));

@@ -38,7 +38,13 @@ fn machine_ip(by_ipv6: bool) -> IpAddr {
         tracing::warn!("no network address found: advertising 127.0.0.1, which only this machine reaches");
         IpAddr::from([127, 0, 0, 1])
     });
-    IPV4.or_else(|| IPV6.filter(|_| by_ipv6)).unwrap_or_else(|| *NONE)
+    if let Some(ip) = *IPV4 {
+        return ip;
+    }
+    if by_ipv6 && let Some(ip) = *IPV6 {
+        return ip;
+    }
+    *NONE
 }
 
 /// Looks up the source address of a route. Connecting a UDP socket sends no packets.

@@ -330,7 +330,8 @@ mod tests {
     fn an_empty_secret_keeps_the_cluster_ports_on_loopback() {
         let mut config = with(|c| {
             c.secret = Some(Secret::default());
-            (c.gossip.bind_addr, c.peer.bind_addr) = (Some(bind(":7003")), Some(bind(":7004")));
+            c.gossip.bind_addr = Some(bind(":7003"));
+            c.peer.bind_addr = Some(bind(":7004"));
         });
         config.validate().unwrap();
         assert_eq!(

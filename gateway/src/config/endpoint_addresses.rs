@@ -101,7 +101,9 @@ impl<'c> AddressClaims<'c> {
         }
         let own = self.node_ports.iter().find(|(_, number, uses_udp)| *number == port && (*uses_udp || !udp));
         // On an address of its own, the number is free.
-        if let Some((key, ..)) = own.filter(|_| self.proxy.ports.bind_ip.is_empty()) {
+        if let Some((key, ..)) = own
+            && self.proxy.ports.bind_ip.is_empty()
+        {
             return Err(format!("{port} is the port of {key}; choose another"));
         }
         let name = Name::Port(PublicPort { number: port, udp }, &key.endpoint);

@@ -218,7 +218,8 @@ impl HttpConfig {
     }
 
     pub(super) fn warning(&self) -> Option<String> {
-        let (configured, limit) = (self.max_header_bytes, ByteSize(self.header_limit() as u64));
+        let configured = self.max_header_bytes;
+        let limit = ByteSize(self.header_limit() as u64);
         (configured > limit).then(|| {
             format!("proxy.http.max_header_bytes: {configured} does not fit through a tunnel; the limit is {limit}")
         })
@@ -248,9 +249,15 @@ impl ProxyConfig {
         self.auth.validate("proxy.auth")?;
         self.validate_tls()?;
         self.access_log.validate("proxy.access_log", Side::Node)?;
-        self.domains.iter().try_for_each(|domain| check_domain("proxy.domains", domain))?;
-        self.tenants.iter().try_for_each(|(id, tenant)| tenant.validate(id))?;
-        self.logins.iter().try_for_each(|(name, login)| login.validate(&format!("proxy.logins.{name}")))?;
+        for domain in &self.domains {
+            check_domain("proxy.domains", domain)?;
+        }
+        for (id, tenant) in &self.tenants {
+            tenant.validate(id)?;
+        }
+        for (name, login) in &self.logins {
+            login.validate(&format!("proxy.logins.{name}"))?;
+        }
         if let Some((name, _)) =
             self.logins.iter().find(|(_, login)| login.callback.is_some() && self.domains.is_empty())
         {
@@ -336,6 +343,9 @@ impl ProxyTenantConfig {
         id.parse::<TenantId>().map_err(|e| Invalid::new(&key, e.to_string()))?;
         self.auth.validate(&format!("{key}.auth"))?;
         check_auth(&format!("{key}.auth"), &self.auth)?;
-        self.domains.iter().try_for_each(|domain| check_domain(&format!("{key}.domains"), domain))
+        for domain in &self.domains {
+            check_domain(&format!("{key}.domains"), domain)?;
+        }
+        Ok(())
     }
 }

@@ -72,7 +72,7 @@ impl PublicUrl {
 
     /// The port, if the scheme is `https`.
     pub(crate) fn https_port(&self) -> Option<u16> {
-        self.url.port_or_known_default().filter(|_| self.url.scheme() == "https")
+        if self.url.scheme() == "https" { self.url.port_or_known_default() } else { None }
     }
 
     /// The URLs of an endpoint. `own` is its tenant's first domain, if any.
@@ -90,7 +90,9 @@ impl PublicUrl {
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
         // Browsers and curl resolve subdomains of localhost (RFC 6761, section 6.3), but most programs do not.
         let local = (domain.as_deref() == Some("localhost")).then(|| shown(&self.url));
-        if let Some(domain) = domain.filter(|_| is_label) {
+        if let Some(domain) = domain
+            && is_label
+        {
             let mut url = self.url.clone();
             if url.set_host(Some(&format!("{name}.{domain}"))).is_ok() {
                 return Public { url: Some(shown(&url)), proxy: local };

@@ -48,7 +48,8 @@ impl Datagrams {
             is_established: false,
             is_ended: false,
         };
-        let (state, stats) = (Mutex::new(state), ExchangeStats::default());
+        let state = Mutex::new(state);
+        let stats = ExchangeStats::default();
         Datagrams { socket, addrs, activity, state, stats, ended: Notify::new() }
     }
 
@@ -194,7 +195,8 @@ mod tests {
 
     #[test]
     fn frames_are_reassembled_from_single_bytes() {
-        let (mut frames, mut datagrams) = (BytesMut::new(), Vec::new());
+        let mut frames = BytesMut::new();
+        let mut datagrams = Vec::new();
         for byte in *b"\0\x02ab\0\0\0\x01c\0\x05d" {
             frames.put_u8(byte);
             datagrams.extend(std::iter::from_fn(|| next_datagram(&mut frames)));

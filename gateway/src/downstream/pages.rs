@@ -105,7 +105,8 @@ impl Pages {
 
     /// The page for a node failure. Returns `None` unless the client accepts HTML.
     pub(crate) fn of_node(&self, reply: &Reply, request: &HeaderMap) -> Option<&Page> {
-        self.nodes.get(&(reply.code, reply.message)).filter(|_| wants_page(request))
+        let page = self.nodes.get(&(reply.code, reply.message))?;
+        if wants_page(request) { Some(page) } else { None }
     }
 
     /// The page for an error response that an agent generated.
@@ -114,7 +115,8 @@ impl Pages {
             return None;
         }
         let code = response.headers.get(headers::ERROR)?.to_str().ok()?;
-        self.agents.get(code).filter(|_| wants_page(request))
+        let page = self.agents.get(code)?;
+        if wants_page(request) { Some(page) } else { None }
     }
 }
 

@@ -50,7 +50,8 @@ struct Exchange {
 /// Both ends of a request from a loopback address.
 pub(crate) fn open(request: Request<Bytes>) -> (Client, ServerSession) {
     let (head, body) = request.into_parts();
-    let ((send, input), (output, receive)) = (unbounded_channel(), unbounded_channel());
+    let (send, input) = unbounded_channel();
+    let (output, receive) = unbounded_channel();
     let exchange = Exchange {
         body: body.into(),
         input: input.into(),

@@ -10,9 +10,13 @@ pub(super) fn of(conn: &Conn) -> Option<TlsInfo> {
     let Io::Tls(stream) = conn.io() else { return None };
     let session = stream.get_ref().1;
     let chain = session.peer_certificates().unwrap_or_default();
+    let certificate = match chain.first() {
+        Some(leaf) if conn.is_client_verified() => describe(leaf),
+        _ => None,
+    };
     Some(TlsInfo {
         sni: session.server_name().map(str::to_owned),
-        certificate: chain.first().filter(|_| conn.is_client_verified()).and_then(|leaf| describe(leaf)),
+        certificate,
         chain: chain.iter().map(|der| der.to_vec()).collect(),
     })
 }

@@ -73,7 +73,7 @@ impl LocalCopy {
         let document = saved.map(|saved| saved.document);
         Ok(Some(LocalCopy {
             source,
-            saved: document.clone().filter(|_| !is_foreign),
+            saved: if is_foreign { None } else { document.clone() },
             document,
             is_current: false,
             is_stale: false,
@@ -95,7 +95,8 @@ impl LocalCopy {
                 let store = store.current().ok_or("dynamic.store: needs store.url")?;
                 self.is_stale = true;
                 source.pull(&store, &mut self.document, &mut self.discarded).await?;
-                (self.is_stale, self.reflected) = (false, known);
+                self.is_stale = false;
+                self.reflected = known;
                 Ok(())
             }
         }
@@ -113,7 +114,8 @@ impl LocalCopy {
 
     /// Writes the document to `data_dir`, unless it is there already.
     pub(super) async fn save(&mut self) -> Result<(), String> {
-        let (Some(file), Some(document)) = (self.file.clone(), self.document.clone()) else { return Ok(()) };
+        let Some(file) = self.file.clone() else { return Ok(()) };
+        let Some(document) = self.document.clone() else { return Ok(()) };
         if self.saved.as_ref().is_some_and(|saved| Arc::ptr_eq(saved, &document)) {
             return Ok(());
         }
@@ -122,7 +124,8 @@ impl LocalCopy {
             Source::Url(_) => (false, None),
         };
         // A file that this process did not write may be a restored backup. The copy of a URL is only a cache.
-        let (existing, written_at) = (file.clone(), self.written_at);
+        let existing = file.clone();
+        let written_at = self.written_at;
         let found =
             blocking(move || if modified(&existing) == written_at { Ok(None) } else { existing.read() });
         if let Some(found) = found.await?.filter(|found| found.from_store) {

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use super::{Document, export};
-use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
+use crate::runtime::data_dir::{DataDir, DataDirError};
 
 const DIRECTORY: &str = "discarded";
 /// A node that missed a write while it was down also discards its copy, so they would pile up.
@@ -45,7 +45,9 @@ impl Discarded {
     }
 
     pub(super) async fn save(&mut self) -> Result<(), String> {
-        while let (Some(data_dir), Some(copy)) = (self.data_dir.clone(), self.unsaved.last().cloned()) {
+        while let Some(data_dir) = self.data_dir.clone()
+            && let Some(copy) = self.unsaved.last().cloned()
+        {
             let written = spawn_blocking(move || write(&data_dir, &copy)).await;
             written.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
             self.unsaved.pop();
@@ -62,5 +64,8 @@ fn write(data_dir: &DataDir, copy: &Document) -> Result<(), DataDirError> {
     file.overwrite_bare(&export(copy))?;
     warn!(file = %file.path().display(), "dynamic: kept the discarded copy; `piko apply -f FILE` restores it");
     earlier.sort_by(|a, b| b.path().cmp(a.path()));
-    earlier.iter().skip(MAX_COPIES - 1).try_for_each(DataFile::remove)
+    for oldest in earlier.iter().skip(MAX_COPIES - 1) {
+        oldest.remove()?;
+    }
+    Ok(())
 }

@@ -238,7 +238,8 @@ impl Document {
             };
             Some((key.clone(), record?.clone()))
         });
-        let (revision, horizon) = (self.revision.max(other.revision), self.horizon.max(other.horizon));
+        let revision = self.revision.max(other.revision);
+        let horizon = self.horizon.max(other.horizon);
         Document { revision, horizon, records: records.collect() }
     }
 
@@ -248,14 +249,16 @@ impl Document {
     }
 
     fn join<'d>(&'d self, other: &'d Document) -> impl Iterator<Item = Pair<'d>> {
-        let (mut own, mut theirs) = (self.records.iter().peekable(), other.records.iter().peekable());
+        let mut own = self.records.iter().peekable();
+        let mut theirs = other.records.iter().peekable();
         std::iter::from_fn(move || {
             let order = match (own.peek(), theirs.peek()) {
                 (Some((a, _)), Some((b, _))) => a.cmp(b),
                 (Some(_), None) => Ordering::Less,
                 _ => Ordering::Greater,
             };
-            let (own, theirs) = (own.next_if(|_| order.is_le()), theirs.next_if(|_| order.is_ge()));
+            let own = own.next_if(|_| order.is_le());
+            let theirs = theirs.next_if(|_| order.is_ge());
             Some((own.or(theirs)?.0, own.map(|(_, record)| record), theirs.map(|(_, record)| record)))
         })
     }
@@ -269,7 +272,9 @@ pub(super) fn canonical(mut entry: serde_json::Value) -> Arc<str> {
 
 /// The scalars, lists and mappings in canonical JSON. Parsing every entry would slow each write down.
 fn count_values(json: &str) -> usize {
-    let (mut count, mut in_string, mut bytes) = (1, false, json.as_bytes().iter());
+    let mut count = 1;
+    let mut in_string = false;
+    let mut bytes = json.as_bytes().iter();
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => in_string = !in_string,

@@ -133,15 +133,19 @@ pub(crate) fn export(document: &Document) -> Value {
 }
 
 fn render_with(document: &Document, read: fn(&str) -> Value) -> Value {
-    let (mut endpoints, mut clients, mut agents) = (Map::new(), Map::new(), Vec::new());
+    let mut endpoints = Map::new();
+    let mut clients = Map::new();
+    let mut agents = Vec::new();
     for (key, json) in document.entries() {
-        let (name, mut entry) = (key.name().to_owned(), read(json));
+        let name = key.name().to_owned();
+        let mut entry = read(json);
         if !key.is_tenant() {
             endpoints.insert(name, entry);
             continue;
         }
         let mut take = |part| entry.get_mut(part).map(Value::take);
-        let (proxy, upstream) = (take("proxy"), take("upstream"));
+        let proxy = take("proxy");
+        let upstream = take("upstream");
         if proxy.is_some() || upstream.is_none() {
             clients.insert(name.clone(), proxy.unwrap_or(json!({})));
         }

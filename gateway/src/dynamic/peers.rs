@@ -83,7 +83,8 @@ pub(super) fn first_error(errors: &BTreeMap<EntryKey, String>, keys: &[EntryKey]
 pub(super) async fn sync_all(peers: &LinkedPeers) -> Vec<Reply> {
     let others = peers.table.other_members();
     join_all(others.into_iter().map(|node| async move {
-        let (id, is_active) = (node.identity.id.clone(), node.status == Status::Active);
+        let id = node.identity.id.clone();
+        let is_active = node.status == Status::Active;
         let result = if is_active { sync(peers, &id).await } else { Err("the node is unreachable".into()) };
         Reply { id, is_active, result }
     }))
@@ -104,13 +105,16 @@ async fn sync(peers: &LinkedPeers, node: &NodeId) -> Result<Synced, String> {
 
 /// Checks that no node has a later document than a starting one. If that has none at all, every node must say so.
 pub(super) fn check_not_ahead(replies: &[Reply], revision: u64) -> Result<(), String> {
-    replies.iter().try_for_each(|Reply { id, is_active, result }| match result {
-        Ok(synced) if synced.revision > revision => {
-            Err(format!("node {id} has a later document than the store"))
+    for Reply { id, is_active, result } in replies {
+        match result {
+            Ok(synced) if synced.revision > revision => {
+                return Err(format!("node {id} has a later document than the store"));
+            }
+            Err(error) if revision == 0 && *is_active => {
+                return Err(format!("the store is empty, and node {id} may have entries: {error}"));
+            }
+            _ => {}
         }
-        Err(error) if revision == 0 && *is_active => {
-            Err(format!("the store is empty, and node {id} may have entries: {error}"))
-        }
-        _ => Ok(()),
-    })
+    }
+    Ok(())
 }

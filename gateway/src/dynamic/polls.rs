@@ -24,7 +24,8 @@ impl Polls {
 
     /// Waits for a poll that begins after this call, and returns whether it ended in time. Callers share it.
     pub(crate) async fn poll_now(&self) -> bool {
-        let (now, mut last) = (Some(Instant::now()), self.last.subscribe());
+        let now = Some(Instant::now());
+        let mut last = self.last.subscribe();
         self.request();
         timeout(TIMEOUT, last.wait_for(|began| *began >= now)).await.is_ok()
     }

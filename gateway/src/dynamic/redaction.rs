@@ -33,7 +33,8 @@ pub(crate) fn restore_secrets(edits: &mut Edits, current: &Document) -> Result<(
     for (key, json) in edits.iter_mut() {
         let Some(json) = json.as_mut().filter(|json| json.contains("***")) else { continue };
         let stored = current.get(key).map(|(_, json)| parse(json)).unwrap_or_default();
-        let (mut entry, mut unknown) = (parse(json), None);
+        let mut entry = parse(json);
+        let mut unknown = None;
         visit(&mut entry, "", &mut |pointer, value| {
             let is_hidden = value.as_str().is_some_and(|text| text.contains("***"));
             if !is_hidden || !is_url(pointer) && (!is_secret(pointer) || value != Secret::SHOWN) {
@@ -84,7 +85,9 @@ fn visit(value: &mut Value, pointer: &str, leaf: &mut impl FnMut(&str, &mut Valu
             }
         }
         Value::Array(items) if items.iter().any(|item| item.is_object() || item.is_array()) => {
-            items.iter_mut().enumerate().for_each(|(i, item)| visit(item, &format!("{pointer}/{i}"), leaf));
+            for (i, item) in items.iter_mut().enumerate() {
+                visit(item, &format!("{pointer}/{i}"), leaf);
+            }
         }
         _ => leaf(pointer, value),
     }

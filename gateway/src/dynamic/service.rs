@@ -84,8 +84,8 @@ impl Dynamic {
         while !self.start().await {
             sleep(interval().min(STARTUP_INTERVAL)).await;
         }
-        let (tenants, tenants_changed) =
-            (|| self.parts.snapshot.load().guards.tenants.clone(), Notify::new());
+        let tenants = || self.parts.snapshot.load().guards.tenants.clone();
+        let tenants_changed = Notify::new();
         let poll = async {
             loop {
                 let before = tenants();
@@ -184,7 +184,10 @@ impl Dynamic {
         copy: &mut LocalCopy,
         overlay: Option<Arc<Overlay>>,
     ) -> Result<(), String> {
-        let Some(mut document) = copy.document.clone().filter(|_| copy.is_current) else { return Ok(()) };
+        if !copy.is_current {
+            return Ok(());
+        }
+        let Some(mut document) = copy.document.clone() else { return Ok(()) };
         if copy.is_stale {
             close_superseded(&mut document, &copy.superseded(&self.revocations()), self.overlay().file());
         }
@@ -202,7 +205,8 @@ impl Dynamic {
 
     /// The overlay that would result from a document.
     pub(super) async fn compile(&self, document: Arc<Document>) -> Result<Arc<Overlay>, String> {
-        let (running, loader) = (self.overlay(), self.parts.loader.clone());
+        let running = self.overlay();
+        let loader = self.parts.loader.clone();
         let compiled = spawn_blocking(move || running.with_document(document, &loader)).await;
         compiled.map_err(|e| e.to_string())?.map(Arc::new).map_err(|e| format!("{}: {}", e.key, e.message))
     }

@@ -57,13 +57,15 @@ impl StoreSource {
             self.version = None;
             let mut fields = store.hash(KEY).await.map_err(unavailable)?;
             let version = fields.remove(VERSION).unwrap_or_default();
-            let (id, stored) = (fields.remove(ID), decode(&fields)?);
+            let id = fields.remove(ID);
+            let stored = decode(&fields)?;
             let is_empty = version.is_empty();
             if let Some(own) =
                 document.take_if(|own| !is_empty && !self.is_same_document(own, &stored, id.as_deref()))
             {
                 discarded.add(own, &stored, "this node's copy is not of the store's document");
-                (self.id, self.is_foreign) = (None, false);
+                self.id = None;
+                self.is_foreign = false;
             }
             let merged = Arc::new(document.as_ref().map_or_else(|| stored.clone(), |own| own.merge(&stored)));
             *document = Some(merged.clone());
@@ -107,7 +109,9 @@ impl StoreSource {
         if version.as_deref().unwrap_or_default() == known {
             return Ok(true);
         }
-        let changes = changes.filter(|_| previous.as_ref() == Some(known));
+        if previous.as_ref() != Some(known) {
+            return Ok(false);
+        }
         let Some(changes) = changes.and_then(|json| serde_json::from_str(&json).ok()) else {
             return Ok(false);
         };
@@ -157,7 +161,9 @@ impl StoreSource {
         ]);
         let is_written = store.update_hash(KEY, (VERSION, version), &fields).await.map_err(unavailable)?;
         if is_written {
-            (self.version, self.id, self.is_foreign) = (Some(next_version), Some(id), false);
+            self.version = Some(next_version);
+            self.id = Some(id);
+            self.is_foreign = false;
         }
         Ok(is_written)
     }

@@ -115,7 +115,7 @@ pub(crate) fn close_orphans(
 
 /// `None` if the entry has nothing to inherit.
 fn as_inherited(json: &str) -> Option<Arc<str>> {
-    with_mark(json).filter(|_| json != "{}")
+    if json == "{}" { None } else { with_mark(json) }
 }
 
 fn with_mark(json: &str) -> Option<Arc<str>> {

@@ -89,7 +89,10 @@ fn read_token(path: &std::path::Path) -> Result<HeaderValue, String> {
 fn usable_etag(response: &Response<Bytes>) -> Option<HeaderValue> {
     let [etag, modified, date] =
         [header::ETAG, header::LAST_MODIFIED, header::DATE].map(|name| response.headers().get(name));
-    etag.filter(|_| modified.is_none() || modified != date).cloned()
+    if modified.is_some() && modified == date {
+        return None;
+    }
+    etag.cloned()
 }
 
 fn replace(current: Arc<Document>, text: &[u8]) -> Result<Arc<Document>, String> {

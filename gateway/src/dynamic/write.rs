@@ -122,7 +122,8 @@ impl Dynamic {
         }
         copy.pull(&self.parts.store, self.revocations()).await.map_err(WriteError::Store)?;
         let mut result = self.settle(copy, None).await;
-        let (running, current) = (self.overlay(), copy.document.clone().unwrap_or_default());
+        let running = self.overlay();
+        let current = copy.document.clone().unwrap_or_default();
         let mut edits = edit(&current)?;
         restore_secrets(&mut edits, &current)
             .map_err(|message| WriteError::Invalid(vec![EntryError::new(message)]))?;
@@ -131,7 +132,9 @@ impl Dynamic {
         if !is_restore {
             successors.check_no_inheritance(&current, &edits).map_err(WriteError::Invalid)?;
         }
-        let (mut changes, mut weakened_guards, mut document) = (Vec::new(), Vec::new(), current.clone());
+        let mut changes = Vec::new();
+        let mut weakened_guards = Vec::new();
+        let mut document = current.clone();
         let keys: Vec<_> = edits.keys().cloned().collect();
         let mut warnings = None;
         let former = former_domains(&running, &edits);
@@ -152,7 +155,9 @@ impl Dynamic {
             }
             weakened_guards = overlay.weakened_since(&running);
             let mut effects = self.side_effects(&running, &overlay, &contested);
-            effects.extend(successors.warnings().filter(|_| !is_restore));
+            if !is_restore {
+                effects.extend(successors.warnings());
+            }
             effects.extend(succession::deletion_warnings(&next, running.file()));
             if effects.len() > MAX_SIDE_EFFECTS {
                 let more = effects.split_off(MAX_SIDE_EFFECTS).len();
@@ -162,14 +167,13 @@ impl Dynamic {
             warnings = Some([overlay.warnings(keys.iter()), effects].concat());
             if !dry_run {
                 successors.wait_for_new_tokens().await;
-                let (Source::Store(source), Some(store)) = (&mut copy.source, self.parts.store.current())
-                else {
-                    return Err(WriteError::Starting);
-                };
+                let Source::Store(source) = &mut copy.source else { return Err(WriteError::Starting) };
+                let Some(store) = self.parts.store.current() else { return Err(WriteError::Starting) };
                 if !source.push(&store, &current, &next).await.map_err(WriteError::Store)? {
                     return Ok(None);
                 }
-                (copy.document, document) = (Some(next.clone()), next);
+                copy.document = Some(next.clone());
+                document = next;
                 result = self.settle(copy, Some(overlay)).await;
             }
         }
@@ -179,7 +183,8 @@ impl Dynamic {
         }
         let error = result.err().or_else(|| peers::first_error(&self.port_errors(), &keys));
         let own = (!dry_run).then(|| NodeResult::new(self.parts.peers.table.local_id(), error));
-        let (revision, nodes) = (document.revision.to_string(), own.into_iter().collect());
+        let revision = document.revision.to_string();
+        let nodes = own.into_iter().collect();
         Ok(Some(Written {
             revision,
             dry_run,

@@ -48,7 +48,10 @@ impl Cursor {
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:x}", self.since)?;
-        self.positions.iter().try_for_each(|(log, position)| write!(f, ".{log:x}-{position:x}"))
+        for (log, position) in &self.positions {
+            write!(f, ".{log:x}-{position:x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -75,7 +78,9 @@ mod tests {
     #[test]
     fn cursor_is_bounded_and_round_trips() {
         let mut cursor = Cursor::now();
-        (0..1000).for_each(|log| cursor.advance(log, 7));
+        for log in 0..1000 {
+            cursor.advance(log, 7);
+        }
         assert_eq!((cursor.position(0), cursor.position(999)), (None, Some(7)));
         assert_eq!(cursor.to_string().parse::<Cursor>().ok(), Some(cursor));
         for text in ["", "x", "1.", "1.2", "1.2-x"] {

@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn only_a_lasting_outage_is_reported() {
         let shop = |online| Transition { endpoint: "shop".parse().unwrap(), online, epoch: 1, version: 1 };
-        let (mut debounce, start) = (Debounce::default(), Instant::now());
+        let mut debounce = Debounce::default();
+        let start = Instant::now();
         let at = |secs| start + Duration::from_secs(secs);
         assert_eq!(debounce.push(shop(true), at(0)), Some(shop(true)));
         assert_eq!(debounce.push(shop(false), at(0)), None);
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn memory_is_released_after_a_large_outage() {
-        let (mut debounce, start) = (Debounce::default(), Instant::now());
+        let mut debounce = Debounce::default();
+        let start = Instant::now();
         for n in 0..10 * IDLE_CAPACITY {
             let endpoint = format!("e{n}").parse().unwrap();
             debounce.push(Transition { endpoint, online: false, epoch: 1, version: 1 }, start);

@@ -208,7 +208,8 @@ impl Worker {
     }
 
     async fn deliver(&self, queued: &Queued, host: &str) -> Result<(), DeliveryError> {
-        let (mut backoff, mut rejections) = (Backoff::new(MIN_BACKOFF, MAX_BACKOFF), 0);
+        let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
+        let mut rejections = 0;
         loop {
             let destination = self.destination.load_full();
             let Err(error) = destination.send(&queued.record).await else { return Ok(()) };

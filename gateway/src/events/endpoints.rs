@@ -45,7 +45,8 @@ impl EndpointWatcher {
     /// Create it before the node accepts agents: the table records transitions only from here on.
     pub(crate) fn new(table: Arc<Table>, links: Arc<Links>, events: Events) -> EndpointWatcher {
         table.take_transitions();
-        let (debounce, retained) = (Debounce::default(), VecDeque::new());
+        let debounce = Debounce::default();
+        let retained = VecDeque::new();
         EndpointWatcher { table, links, events, debounce, retained, unsupported: Vec::new() }
     }
 
@@ -70,7 +71,8 @@ impl EndpointWatcher {
 
     /// The leader, or `None` if it is this node.
     fn remote_leader(&mut self) -> Option<Arc<RemoteNode>> {
-        let (local, remotes) = (self.table.identity(), self.table.active_remotes());
+        let local = self.table.identity();
+        let remotes = self.table.active_remotes();
         self.unsupported.retain(|node| remotes.contains(node));
         let candidates = remotes.into_iter().filter(|node| !self.unsupported.contains(node));
         let oldest = candidates.min_by_key(|node| (node.epoch, node.id.clone()))?;

@@ -90,7 +90,8 @@ impl Handover {
 
 /// The query for the first events, and their number.
 fn encode(undelivered: &Undelivered) -> (String, usize) {
-    let (mut target, mut events) = (format!("{PATH}?{}", undelivered.webhook), 0);
+    let mut target = format!("{PATH}?{}", undelivered.webhook);
+    let mut events = 0;
     for record in &undelivered.records {
         if target.len() >= BATCH_BYTES {
             break;

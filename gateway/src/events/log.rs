@@ -85,7 +85,9 @@ mod tests {
         let event = Event::TokenRevoked { id: None, subject: None, tenant: None, blocked: false };
         let record = Arc::new(Record::of_event(event, &"node".parse().unwrap()));
         let mut log = Log::new();
-        (0..CAPACITY + 5).for_each(|_| log.append(record.clone()));
+        for _ in 0..CAPACITY + 5 {
+            log.append(record.clone());
+        }
         let read = |position, types| {
             let mut cursor = Cursor::now();
             cursor.advance(log.id, position);

@@ -88,7 +88,8 @@ impl Webhooks {
 
     fn start(&self, destination: Arc<ArcSwap<WebhookTarget>>) -> Webhook {
         let stop = CancellationToken::new();
-        let (mut shards, mut workers) = (Vec::new(), Vec::new());
+        let mut shards = Vec::new();
+        let mut workers = Vec::new();
         for _ in 0..SHARDS {
             let queue = Arc::new(Queue::new(SHARD_CAPACITY));
             let worker = Worker { destination: destination.clone(), metrics: self.metrics.clone() };
@@ -100,14 +101,20 @@ impl Webhooks {
 
     /// Queues an event for each webhook that wants it.
     pub(super) fn enqueue(&self, record: &Arc<Record>) {
-        self.active.lock().iter_mut().for_each(|webhook| self.push(webhook, record));
+        for webhook in self.active.lock().iter_mut() {
+            self.push(webhook, record);
+        }
     }
 
     /// Queues the events of another node or an earlier run. Returns `false` if this node does not have that webhook.
     pub(super) fn adopt(&self, undelivered: &Undelivered) -> bool {
         let mut active = self.active.lock();
         let same = active.iter_mut().find(|webhook| webhook.destination.load().id() == undelivered.webhook);
-        same.map(|webhook| undelivered.records.iter().for_each(|record| self.push(webhook, record))).is_some()
+        let Some(webhook) = same else { return false };
+        for record in &undelivered.records {
+            self.push(webhook, record);
+        }
+        true
     }
 
     /// A full queue drops the newest event of the tenant with most.

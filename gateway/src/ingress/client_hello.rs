@@ -96,9 +96,12 @@ impl Message {
         let mut hello = Fields(self.bytes.strip_prefix(&[CLIENT_HELLO])?).partial_vector(3)?;
         // The version and random, then the session ID, cipher suites and compression methods.
         hello.take(34)?;
-        [1, 2, 1].into_iter().try_for_each(|prefix| hello.vector(prefix).map(drop))?;
-        let (mut extensions, mut server_name, mut is_acme_challenge) =
-            (hello.partial_vector(2)?, None, false);
+        for prefix in [1, 2, 1] {
+            hello.vector(prefix)?;
+        }
+        let mut extensions = hello.partial_vector(2)?;
+        let mut server_name = None;
+        let mut is_acme_challenge = false;
         while let (Some(kind), Some(mut data)) = (extensions.number(2), extensions.vector(2)) {
             match kind {
                 // Servers differ on which of two names counts.
@@ -179,7 +182,8 @@ mod tests {
     #[test]
     fn an_old_hello_is_read_from_any_pieces() {
         for fragment in [1, 7, 1_000] {
-            let (sent, mut message) = (records(&name("Device.Test."), fragment), Message::default());
+            let sent = records(&name("Device.Test."), fragment);
+            let mut message = Message::default();
             assert!((0..sent.len()).all(|length| message.needs_more(&sent[..length])));
             assert!(!message.needs_more(&sent));
             assert_eq!(

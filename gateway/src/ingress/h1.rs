@@ -27,7 +27,8 @@ pub(crate) async fn serve(
     close_idle: &CancellationToken,
     close_kept_alive: &CancellationToken,
 ) {
-    let (watch, info) = (conn.watch(), conn::ConnInfo::of(&conn));
+    let watch = conn.watch();
+    let info = conn::ConnInfo::of(&conn);
     let connection = Arc::<connection::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
     // Registered once, not for every request.

@@ -94,7 +94,8 @@ pub(crate) async fn serve(
     };
     // Created outside the loop, because all connections contend on the channels that it waits on.
     let mut shutdown_signal = pin!(wait_for_shutdown(shutdown.clone(), None));
-    let (mut phase, mut closing) = (Some(phase), false);
+    let mut phase = Some(phase);
+    let mut closing = false;
     let mut unused = None;
     let mut malformed = 0;
     let mut requests = JoinSet::new();

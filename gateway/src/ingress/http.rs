@@ -114,7 +114,8 @@ impl Proxy {
     pub(crate) fn listen(&self, listener: &TcpListener) -> std::io::Result<()> {
         self.public_ports.listen();
         for (index, worker) in self.workers.all().enumerate() {
-            let (loads, apps) = (self.loads.clone(), self.apps.clone());
+            let loads = self.loads.clone();
+            let apps = self.apps.clone();
             self.port.accept(
                 listener.try_clone()?,
                 worker,
@@ -136,10 +137,13 @@ impl Proxy {
     /// Returns the function that releases the previous snapshot, and updates the public ports. Requests use a new snapshot
     /// without it, also on open connections. Those keep their original connection-level limits.
     pub(crate) fn reloader(&self) -> Box<dyn Fn() + Send + Sync> {
-        let (apps, public_ports, snapshot) =
-            (self.apps.clone(), self.public_ports.clone(), self.parts.snapshot.clone());
+        let apps = self.apps.clone();
+        let public_ports = self.public_ports.clone();
+        let snapshot = self.parts.snapshot.clone();
         Box::new(move || {
-            apps.iter().for_each(|app| drop(app.worker.load()));
+            for app in apps.iter() {
+                drop(app.worker.load());
+            }
             public_ports.reload(&snapshot.load().config.proxy);
         })
     }

@@ -69,7 +69,9 @@ struct OpenPort {
 impl Drop for OpenPort {
     fn drop(&mut self) {
         self.closed.cancel();
-        self.tcp.iter().for_each(Port::close);
+        if let Some(tcp) = &self.tcp {
+            tcp.close();
+        }
     }
 }
 
@@ -163,7 +165,9 @@ impl PublicPorts {
             self.changed.notify_one();
         }
         // The UDP ports check their flows again.
-        state.open.values().for_each(|open| open.owner.send_modify(|_| ()));
+        for open in state.open.values() {
+            open.owner.send_modify(|_| ());
+        }
     }
 
     /// Stops accepting on every port, and ends the UDP flows.
@@ -193,14 +197,16 @@ impl PublicPorts {
         let table = self.table.borrow().clone();
         let claimed: HashMap<PublicPort, &EndpointKey> = table.ports().collect();
         state.open.retain(|port, _| claimed.contains_key(port));
-        let (mut last_error, logged) = (None, std::mem::take(&mut state.failed));
+        let mut last_error = None;
+        let logged = std::mem::take(&mut state.failed);
         for (port, endpoint) in claimed {
             let is_reserved = table.is_reserved(port);
             if let Some(open) = state.open.get(&port) {
                 open.owner.send_if_modified(|owner| owner.update(endpoint, is_reserved));
                 continue;
             }
-            let (addr, protocol) = (state.settings.addr(port), if port.udp { "udp" } else { "tcp" });
+            let addr = state.settings.addr(port);
+            let protocol = if port.udp { "udp" } else { "tcp" };
             let capacity = if table.is_fixed(port) { Ok(()) } else { self.check_capacity(state) };
             let opened = capacity.and_then(|()| match state.is_listening {
                 true => self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings).map(Some),
@@ -239,14 +245,19 @@ impl PublicPorts {
         let limits = settings.limits(settings.ports.max_connections);
         let limiter = self.descriptors.limiter(limits, self.metrics.ports.tcp.clone());
         let tcp = open.tcp.insert(Port::with_limiter(limiter, Rejections::default()));
-        let (loads, apps, owner) = (self.loads.clone(), self.apps.clone(), open.owner.subscribe());
-        let (grace, max) = (self.endpoint_grace, self.descriptors.max_connections());
+        let loads = self.loads.clone();
+        let apps = self.apps.clone();
+        let owner = open.owner.subscribe();
+        let grace = self.endpoint_grace;
+        let max = self.descriptors.max_connections();
         let serve = move |accepted: AcceptedConnection| {
             accepted.permit.set(ConnState::Busy);
-            let (apps, owner) = (apps.clone(), owner.clone());
+            let apps = apps.clone();
+            let owner = owner.clone();
             async move {
                 let Some(app) = workers::current().and_then(|worker| apps.get(worker)) else { return };
-                let (tenancy, tenant) = (app.worker.tenancy(), owner.borrow().endpoint.tenant.clone());
+                let tenancy = app.worker.tenancy();
+                let tenant = owner.borrow().endpoint.tenant.clone();
                 let share =
                     tenancy.share_of(&tenant).map(|tenant| tenancy.public_ports.try_acquire(tenant, max));
                 if let Some(None) = share {

@@ -56,10 +56,11 @@ impl UdpPort {
                     // A client that keeps sending would otherwise stay with the previous endpoint.
                     let previous = std::mem::replace(&mut endpoint, self.owner.borrow().endpoint.clone());
                     // A flow has no end of its own, so one that a reload denies would never notice.
-                    let ending = flows.iter().filter(|(from, _)| {
-                        previous != endpoint || !self.app.worker.allows_flow(&endpoint, from.client.ip())
-                    });
-                    ending.for_each(|(_, flow)| flow.0.end());
+                    for (from, flow) in flows.iter() {
+                        if previous != endpoint || !self.app.worker.allows_flow(&endpoint, from.client.ip()) {
+                            flow.0.end();
+                        }
+                    }
                     continue;
                 }
                 Some(ended) = tasks.join_next() => {
@@ -105,7 +106,8 @@ impl UdpPort {
         info: ConnInfo,
         id: FlowId,
     ) -> impl Future<Output = FlowId> + use<> {
-        let (app, idle_timeout) = (self.app.clone(), self.idle_timeout);
+        let app = self.app.clone();
+        let idle_timeout = self.idle_timeout;
         let endpoint = self.owner.borrow().endpoint.clone();
         let port = self.port;
         async move {
@@ -119,7 +121,8 @@ impl UdpPort {
                 return id;
             };
             let session = session::new(head, None, flow.clone(), &info);
-            let (proxy, stopping) = (serving.proxy.clone(), app.stopping.clone());
+            let proxy = serving.proxy.clone();
+            let stopping = app.stopping.clone();
             let mut lifecycle = Box::pin(async move {
                 proxy.process_new_http(session, &stopping).await;
             });

@@ -116,7 +116,8 @@ mod tests {
             (90, 25, (true, false)),
             (90, 23, (true, true)),
         ] {
-            let (period, now) = (0..days * DAY, days * DAY - hours_left * 3600);
+            let period = 0..days * DAY;
+            let now = days * DAY - hours_left * 3600;
             assert_eq!(
                 (is_expiring(&period, now), is_critical(&period, now)),
                 expected,

@@ -70,8 +70,9 @@ impl Metrics {
     pub(crate) fn new(max_endpoints: usize) -> Self {
         let registry = Registry::new();
         let r = &registry;
-        let (proxy, upstream, gossip) =
-            (ProxyMetrics::new(r), UpstreamMetrics::new(r), GossipMetrics::new(r));
+        let proxy = ProxyMetrics::new(r);
+        let upstream = UpstreamMetrics::new(r);
+        let gossip = GossipMetrics::new(r);
         let gauge_values = Gauges {
             upstreams: gauge(
                 r,
@@ -139,7 +140,8 @@ impl Metrics {
         self.process.read(workers);
         self.targets.read();
         raise(&self.log_lost, piko_telemetry::log::lost());
-        let (mut families, mut text) = (self.registry.gather(), Vec::new());
+        let mut families = self.registry.gather();
+        let mut text = Vec::new();
         families.retain(|family| includes(family.name()));
         TextEncoder::new().encode(&families, &mut text)?;
         Ok(text)

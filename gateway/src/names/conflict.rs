@@ -84,7 +84,10 @@ impl<'a> Claimant<'a, '_> {
 
     /// Only the file takes a host out of another tenant's wildcard, and no source out of that of an earlier one.
     fn wildcard_above(&self, host: &'a str, endpoint: &EndpointId) -> Option<Conflict<'a>> {
-        let (domain, above) = self.owners.wildcard(host).filter(|_| self.source != Source::File)?;
+        if self.source == Source::File {
+            return None;
+        }
+        let (domain, above) = self.owners.wildcard(host)?;
         let has_precedence = above.source < self.source && above.endpoint.endpoint != *endpoint;
         (self.is_foreign(above) || has_precedence).then_some(Conflict::UnderWildcard(domain, above))
     }
@@ -108,7 +111,10 @@ impl<'a> Claimant<'a, '_> {
     /// An agent's wildcard would take over the host of another tenant's agent as soon as that is away. Configured hosts
     /// stay, and win over it.
     fn hosts_below(&self, host: &'a str) -> Option<Conflict<'a>> {
-        let domain = host.strip_prefix("*.").filter(|_| self.source == Source::Agent)?;
+        if self.source != Source::Agent {
+            return None;
+        }
+        let domain = host.strip_prefix("*.")?;
         let within = self.owners.domain(domain);
         if is_top_level(domain) && within.is_none() {
             return Some(Conflict::TopLevelDomain);

@@ -34,7 +34,8 @@ impl Compiler {
         guards: Guards,
         previous: Option<&Snapshot>,
     ) -> Result<(Snapshot, ReloadCounts), StartError> {
-        let (config, proxy) = (&overlay.config, &overlay.config.proxy);
+        let config = &overlay.config;
+        let proxy = &overlay.config.proxy;
         let policies =
             self.policies.load(overlay_settings(&overlay), previous.map(|previous| &*previous.policies));
         let policies = Arc::new(policies.map_err(setting)?);
@@ -63,7 +64,9 @@ impl Compiler {
     /// Like [`Compiler::compile`], for an overlay on the running file. It reads no file.
     pub(super) fn update(&self, overlay: Arc<Overlay>, guards: Guards, running: &Snapshot) -> Snapshot {
         let proxy = &overlay.config.proxy;
-        running.overlay.removed_in(&overlay).for_each(|entry| self.policies.forget(entry));
+        for entry in running.overlay.removed_in(&overlay) {
+            self.policies.forget(entry);
+        }
         self.reservations.reload(overlay.hosts.clone());
         log_warnings(&match running.overlay.is_waiting() {
             true => overlay.warnings(overlay.keys()),

@@ -100,7 +100,8 @@ mod tests {
             let mut config = Config::default();
             config.cluster.gossip.advertise_addr = gossip.into();
             config.cluster.peer.advertise_addr = peer.into();
-            let (local, peer) = ("127.0.0.1:1".parse().unwrap(), bound.parse().unwrap());
+            let local = "127.0.0.1:1".parse().unwrap();
+            let peer = bound.parse().unwrap();
             let bound = LocalAddrs { proxy: local, upstream: local, admin: local, gossip: local, peer };
             options(&config, &bound, None).unwrap().identity.peer_addr
         };

@@ -123,7 +123,9 @@ impl Node {
         };
         // Before binding, or clients would wait on a port that is not being served while plugins compile.
         let (snapshot, _) = compiler.compile(overlay, guards, None).await?;
-        tls.proxy.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
+        if let Some(tls) = &tls.proxy {
+            tls.request_client_certs(snapshot.policies.wants_client_certs);
+        }
         let snapshot = Arc::new(ArcSwap::from_pointee(snapshot));
 
         let sockets = Sockets::bind(&config)?;
@@ -193,7 +195,8 @@ impl Node {
         let proxy_certificates = Certificates::new(source, certificate_parts);
         proxy_certificates.apply(&config.proxy, certificates, &background);
 
-        let (snapshot, loader) = (shared.snapshot.clone(), compiler.policies.clone());
+        let snapshot = shared.snapshot.clone();
+        let loader = compiler.policies.clone();
         let dynamic = dynamic.map(|copy| {
             Dynamic::new(
                 copy,
@@ -207,7 +210,8 @@ impl Node {
                 },
             )
         });
-        let (lifecycle, tunnels) = (Arc::new(Lifecycle::new()), Arc::<Tunnels>::default());
+        let lifecycle = Arc::new(Lifecycle::new());
+        let tunnels = Arc::<Tunnels>::default();
         let (command_sender, commands) = admin::channel();
         let watchdog = shared.watchdog(&background, cluster.heartbeat());
         let hosts = admin::Hosts::new(&config.admin.allowed_hosts, &config.admin.advertise_addr);
@@ -341,7 +345,8 @@ impl Node {
         let Some(TrafficSockets { proxy, upstream, redirect }) = self.sockets.lock().take() else {
             return Ok(());
         };
-        let (proxy, upstream) = (proxy.listen()?, upstream.listen()?);
+        let proxy = proxy.listen()?;
+        let upstream = upstream.listen()?;
         if let Some(listener) = redirect.map(PendingSocket::listen).transpose()? {
             let addr = listener.local_addr()?;
             info!(redirect.addr = %addr, "redirecting to HTTPS");
@@ -355,7 +360,9 @@ impl Node {
     /// `cluster.join` refuses clients and agents until this returns. On failure, shut the node down.
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
-        self.admin.dynamic.iter().for_each(|dynamic| dynamic.joined());
+        if let Some(dynamic) = &self.admin.dynamic {
+            dynamic.joined();
+        }
         // A node without them would accept revoked tokens, and a rolling restart would lose them.
         while !self.admin.revocations.synchronize().await && self.cluster.must_wait(joined > 0).await? {
             warn!("not ready: the other nodes respond only on the gossip port; check the peer port");
@@ -445,7 +452,9 @@ impl Node {
     pub async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
         let counts = self.reloader.reload(config).await?;
         let has_document = !self.admin.snapshot.load().overlay.is_waiting();
-        if let Some(dynamic) = self.admin.dynamic.as_ref().filter(|_| has_document) {
+        if let Some(dynamic) = &self.admin.dynamic
+            && has_document
+        {
             dynamic.polls.poll_now().await;
         }
         Ok(counts)

@@ -37,8 +37,10 @@ impl Ports {
     /// Raises the file descriptor limit and divides it among the ports.
     pub(crate) fn new(config: &Config, counts: &PortCounts, tls: &NodeTls) -> Ports {
         let allowed = fd_limit::raise();
-        let (proxy, upstream) = (config.proxy.connections, config.upstream.connections);
-        let (admin, peer) = (config.admin.connections, config.cluster.peer.connections);
+        let proxy = config.proxy.connections;
+        let upstream = config.upstream.connections;
+        let admin = config.admin.connections;
+        let peer = config.cluster.peer.connections;
         let max = |config: ConnectionsConfig| config.max as usize;
         let wanted =
             Shares { proxy: max(proxy), upstream: max(upstream), admin: max(admin), peer: max(peer) };

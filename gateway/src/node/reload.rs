@@ -131,7 +131,8 @@ impl Guards {
     /// The distinct key sets of all ports.
     pub(crate) fn key_sets(&self) -> Vec<Arc<Jwks>> {
         let guards = [&self.clients, &self.agents, &self.operators];
-        let (all, mut seen) = (guards.into_iter().flat_map(|guard| guard.key_sets()), HashSet::new());
+        let all = guards.into_iter().flat_map(|guard| guard.key_sets());
+        let mut seen = HashSet::new();
         all.filter(|keys| seen.insert(Arc::as_ptr(keys))).collect()
     }
 
@@ -139,7 +140,9 @@ impl Guards {
     pub(crate) fn refresh_new_keys(&self, known: &[Arc<Jwks>], background: &Tasks) -> Vec<Arc<Jwks>> {
         let is_new = |keys: &Arc<Jwks>| !known.iter().any(|known| Arc::ptr_eq(known, keys));
         let new: Vec<_> = self.key_sets().into_iter().filter(is_new).collect();
-        new.iter().for_each(|keys| background.refresh_keys(keys.clone(), &self.rechecks));
+        for keys in &new {
+            background.refresh_keys(keys.clone(), &self.rechecks);
+        }
         new
     }
 
@@ -154,7 +157,10 @@ impl Guards {
     ) -> Result<(), KeyError> {
         let new = self.refresh_new_keys(known, background);
         let _ = timeout(FIRST_FETCH_TIMEOUT, join_all(new.iter().map(|keys| keys.fetched_once()))).await;
-        new.iter().try_for_each(|keys| keys.check())
+        for keys in &new {
+            keys.check()?;
+        }
+        Ok(())
     }
 }
 

@@ -52,7 +52,8 @@ impl Reloader {
     pub(super) async fn reload(&self, config: Config) -> Result<ReloadCounts, StartError> {
         let compiler = self.compiler.lock().await;
         let running = self.admin.snapshot.load_full();
-        let (before, config) = (running.overlay.file(), Arc::new(config));
+        let before = running.overlay.file();
+        let config = Arc::new(config);
         // The file may have lost policies that only the new source has.
         if (&before.dynamic.url, before.dynamic.store) != (&config.dynamic.url, config.dynamic.store) {
             return Err(StartError::Setting("dynamic: a change of url or store needs a restart".into()));
@@ -78,7 +79,9 @@ impl Reloader {
         let key_set_warnings = trust_files.apply();
         let (snapshot, recheck) = self.switch(snapshot, &running);
         self.admin.proxy_certificates.apply(&snapshot.config.proxy, certificates, &self.background);
-        weakened_guards(before, &config).iter().for_each(|guard| guard.log("reload"));
+        for guard in weakened_guards(before, &config) {
+            guard.log("reload");
+        }
         self.admin.events.reload(webhooks);
         self.deletions.save().await;
         self.shared_keys.save(&snapshot.guards).await;
@@ -146,8 +149,12 @@ impl Reloader {
             Recheck::default()
         };
         self.router.set_rules((&snapshot.config.health).into());
-        self.proxy_tls.iter().for_each(|tls| tls.request_client_certs(snapshot.policies.wants_client_certs));
-        self.ports.iter().for_each(|notify| notify());
+        if let Some(tls) = &self.proxy_tls {
+            tls.request_client_certs(snapshot.policies.wants_client_certs);
+        }
+        for notify in &self.ports {
+            notify();
+        }
         let errors = snapshot.overlay.errors.iter();
         let new = errors.filter(|(key, error)| previous.overlay.errors.get(key) != Some(error));
         for (entry, error) in new.take(MAX_LOGGED_ERRORS) {
@@ -159,7 +166,8 @@ impl Reloader {
     /// Closes the tenants whose ID has changed hands on another node.
     pub(super) async fn apply_successions(&self) {
         let _change = self.compiler.lock().await;
-        let (running, successions) = (self.admin.snapshot.load_full(), &self.deletions.successions);
+        let running = self.admin.snapshot.load_full();
+        let successions = &self.deletions.successions;
         if running.guards.tenants.closed != successions.outdated() {
             self.switch(Snapshot::clone(&running), &running);
         }
@@ -168,7 +176,8 @@ impl Reloader {
     }
 
     pub(super) fn follow_successions(self: &Arc<Self>) -> impl Future<Output = ()> + use<> {
-        let (reloader, successions) = (Arc::downgrade(self), self.deletions.successions.clone());
+        let reloader = Arc::downgrade(self);
+        let successions = self.deletions.successions.clone();
         async move {
             loop {
                 successions.learned.notified().await;
@@ -197,7 +206,9 @@ impl Reloader {
             self.admin.proxy_certificates.set_names(&overlay.config.proxy);
         }
         self.switch(compiler.update(overlay.clone(), guards, &running), &running);
-        overlay.weakened_since(&running.overlay).iter().for_each(|guard| guard.log("a dynamic entry"));
+        for guard in overlay.weakened_since(&running.overlay) {
+            guard.log("a dynamic entry");
+        }
         self.deletions.save().await;
         let entries = overlay.document.as_ref().map(|document| document.entries().count());
         info!(

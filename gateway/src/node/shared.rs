@@ -95,7 +95,8 @@ impl Shared {
         background.spawn(dialer.run(stop()));
         background.spawn(self.routing.registry.clone().run_timers(stop()));
         background.spawn(self.plugins.clone().watch(stop()));
-        let (table, links) = (self.routing.table.clone(), self.routing.links.clone());
+        let table = self.routing.table.clone();
+        let links = self.routing.links.clone();
         background.spawn(EndpointWatcher::new(table, links, self.events.clone()).run(stop()));
         let guards = &self.snapshot.load().guards;
         for (_, certificate) in tls.certificates() {
@@ -104,14 +105,17 @@ impl Shared {
         if let Some(roots) = tls.peer_roots.clone() {
             background.spawn(roots.watch(stop(), guards.rechecks.trigger()));
         }
-        guards.key_sets().into_iter().for_each(|keys| background.refresh_keys(keys, &guards.rechecks));
+        for keys in guards.key_sets() {
+            background.refresh_keys(keys, &guards.rechecks);
+        }
         background
     }
 
     /// Starts the watchdog for the worker and gossip threads.
     pub(super) fn watchdog(&self, background: &Tasks, gossip: Arc<Heartbeat>) -> Arc<Watchdog> {
         let watchdog = Watchdog::new(self.workers.heartbeats().iter().cloned().chain([gossip]).collect());
-        let (watching, stop) = (watchdog.clone().watch(), background.stop.clone());
+        let watching = watchdog.clone().watch();
+        let stop = background.stop.clone();
         background.spawn(async move {
             stop.run_until_cancelled(watching).await;
         });
@@ -138,7 +142,8 @@ impl Shared {
     ) -> std::io::Result<PeerPort> {
         let tunnels = state.tunnels.clone();
         let query_handler: QueryHandler = Arc::new(move |method, path, query| {
-            let (state, handover) = (state.clone(), handover.clone());
+            let state = state.clone();
+            let handover = handover.clone();
             Box::pin(async move {
                 let query = query.as_deref();
                 if let Some(response) = peer::detour::respond(&method, &path, query, &state.links).await {
@@ -172,7 +177,8 @@ impl Shared {
     }
 
     pub(super) fn peer_parts(&self, tunnels: Arc<Tunnels>, query_handler: QueryHandler) -> PeerParts {
-        let (snapshot, current) = (self.snapshot.clone(), self.snapshot.clone());
+        let snapshot = self.snapshot.clone();
+        let current = self.snapshot.clone();
         PeerParts {
             resume_handler: Arc::new(move |incoming| {
                 Box::pin(serve_relayed(incoming, tunnels.clone(), current.clone()))

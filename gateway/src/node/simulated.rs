@@ -132,7 +132,8 @@ impl SimulatedNode {
             reservations: compiler.reservations,
             metrics,
         };
-        let (tunnels, peers) = (Arc::<Tunnels>::default(), mesh.clone());
+        let tunnels = Arc::<Tunnels>::default();
+        let peers = mesh.clone();
         let dial: peer::Dial =
             Box::new(move |to| std::future::ready(peers.connect(addr, &to).map_err(Into::into)).boxed());
         let options = UpstreamOptions {
@@ -153,10 +154,8 @@ impl SimulatedNode {
         };
         let limiter = Limiter::new(LIMITS, Arc::new(Counts::new("simulated")));
         // A port needs a listener, to which nobody connects.
-        let (listener, port) = (
-            || TcpListener::bind("127.0.0.1:0"),
-            || Port::with_limiter(limiter.clone(), Rejections::default()),
-        );
+        let listener = || TcpListener::bind("127.0.0.1:0");
+        let port = || Port::with_limiter(limiter.clone(), Rejections::default());
         let lifecycle = Arc::new(Lifecycle::new());
         let query_handler = query_handler(table.clone(), tunnels.clone(), lifecycle.clone());
         let peer_parts = shared.peer_parts(tunnels.clone(), query_handler);
@@ -209,7 +208,9 @@ impl SimulatedNode {
         if self.mesh.peer_ports.lock().len() == 1 {
             self.routing.router.startup.start();
         }
-        let (mesh, addr, table) = (self.mesh.clone(), self.addr, self.table.clone());
+        let mesh = self.mesh.clone();
+        let addr = self.addr;
+        let table = self.table.clone();
         self.spawn(async move { mesh.members.join(addr, table).await });
         self.routing.router.joined();
         if let Some(traffic) = &self.traffic {
@@ -239,7 +240,8 @@ impl SimulatedNode {
     /// Serves a client's request on one of the workers.
     pub fn request(&self, request: Request<Bytes>, worker: usize) -> Client {
         let (client, session) = crate::downstream::simulated::open(request);
-        let (proxy, (_, shutdown)) = (self.proxy.load().proxy.clone(), tokio::sync::watch::channel(false));
+        let proxy = self.proxy.load().proxy.clone();
+        let (_, shutdown) = tokio::sync::watch::channel(false);
         let router = self.routing.router.clone();
         let mut lifecycle = Box::pin(async move {
             router.startup.hold().await;

@@ -21,7 +21,10 @@ pub(crate) async fn respond(
     query: Option<&str>,
     links: &Links,
 ) -> Option<Response<Full<Bytes>>> {
-    let (node, method, path) = parse(path).filter(|_| method == Method::POST)?;
+    if method != Method::POST {
+        return None;
+    }
+    let (node, method, path) = parse(path)?;
     let (link, _) = links.by_id(&node.parse().ok()?).filter(|(_, is_good)| *is_good)?;
     let target = query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
     let mut response = Response::default();

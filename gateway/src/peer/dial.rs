@@ -72,8 +72,8 @@ impl Dialer {
             for (peer, node) in nodes {
                 dialing.entry(peer).or_insert_with(|| {
                     let cancel = stop.child_token();
-                    let (worker, polling) =
-                        (self.workers.next(), poll_updates(node.clone(), self.links.clone()));
+                    let worker = self.workers.next();
+                    let polling = poll_updates(node.clone(), self.links.clone());
                     tasks.spawn_on(cancel.clone().run_until_cancelled_owned(polling).map(drop), worker);
                     tasks.spawn_on(self.clone().keep_linked(node, lanes.clone(), cancel.clone()), worker);
                     cancel
@@ -193,7 +193,9 @@ async fn watch_liveness(node: &NodeId, target: &Target, entry: &Entry<'_>) -> In
 /// Fetches table updates that gossip failed to deliver, over the link or a detour.
 async fn poll_updates(node: Arc<RemoteNode>, links: Arc<Links>) -> Infallible {
     let table = links.table();
-    let (peer, mut idle_polls, mut syncs) = (node.as_link(), 0, 0);
+    let peer = node.as_link();
+    let mut idle_polls = 0;
+    let mut syncs = 0;
     let mut pause = POLL_INTERVAL;
     loop {
         sleep(pause).await;
@@ -218,7 +220,8 @@ async fn poll_updates(node: Arc<RemoteNode>, links: Arc<Links>) -> Infallible {
                 continue;
             }
         };
-        (idle_polls, syncs) = (0, syncs + 1);
+        idle_polls = 0;
+        syncs += 1;
         if syncs == WARN_AFTER_SYNCS {
             warn!(
                 node.id = %node.id, gossip.addr = %peer.0,

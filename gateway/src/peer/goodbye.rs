@@ -22,7 +22,8 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reports to every node within reach that this one has left.
 pub(crate) async fn send(links: &Links) {
-    let (identity, nodes) = (links.table().identity(), links.table().active_remotes());
+    let identity = links.table().identity();
+    let nodes = links.table().active_remotes();
     let target = format!("{PATH}?{}&{}", identity.id, identity.epoch);
     let sent = join_all(nodes.iter().map(|node| query_best_path(links, node, &Method::POST, &target)));
     let _ = timeout(TIMEOUT, sent).await;
@@ -35,7 +36,10 @@ pub(crate) fn respond(
     query: Option<&str>,
     table: &Table,
 ) -> Option<Response<Full<Bytes>>> {
-    let (id, epoch) = query.filter(|_| method == Method::POST && path == PATH)?.split_once('&')?;
+    if method != Method::POST || path != PATH {
+        return None;
+    }
+    let (id, epoch) = query?.split_once('&')?;
     table.handle_goodbye(&id.parse().ok()?, epoch.parse().ok()?);
     Some(Response::default())
 }

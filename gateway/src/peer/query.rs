@@ -229,8 +229,9 @@ pub(crate) fn query_path<B>(request: &Request<B>) -> Option<&str> {
 pub(crate) async fn serve_query(incoming: Incoming, query_handler: &QueryHandler, permits: &Semaphore) {
     let Incoming { request, mut respond } = incoming;
     let Some(path) = query_path(&request) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
-    let (method, path, query) =
-        (request.method().clone(), path.to_owned(), request.uri().query().map(str::to_owned));
+    let method = request.method().clone();
+    let path = path.to_owned();
+    let query = request.uri().query().map(str::to_owned);
     let serve = async {
         // A ping that waited would make a busy node look unresponsive.
         let is_ping = method == Method::HEAD && path == PING_PATH;

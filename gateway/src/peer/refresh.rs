@@ -32,7 +32,8 @@ impl RefreshOwners for SessionOwners {
     fn query<'a>(&'a self, key: &'a str, session: &'a str) -> BoxFuture<'a, Option<Bytes>> {
         Box::pin(async move {
             let (table, links) = self.0.get()?;
-            let (table, links) = (table.upgrade()?, links.upgrade()?);
+            let table = table.upgrade()?;
+            let links = links.upgrade()?;
             let weight = |node: &NodeId| rendezvous::weight(node, key);
             let remote = table.active_remotes().into_iter().max_by_key(|node| weight(&node.id));
             let owner = remote.filter(|node| weight(&node.id) > weight(&table.local_id()))?;
@@ -50,6 +51,9 @@ pub(crate) fn respond(
     query: Option<&str>,
     policies: &PolicySet,
 ) -> Option<Response<Full<Bytes>>> {
-    let session = query.filter(|_| method == Method::POST && path == PATH)?;
+    if method != Method::POST || path != PATH {
+        return None;
+    }
+    let session = query?;
     policies.logins()?.refresh_for_peer(session).map(|body| Response::new(body.into()))
 }

@@ -58,7 +58,10 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
     let Incoming { request, mut respond } = incoming;
     let protocol = if request.method() == Method::CONNECT { Protocol::Tcp } else { Protocol::Http };
     let (mut head, body) = request.into_parts();
-    let (Some(endpoint), Some(hop)) = (EndpointKey::of_stream(&head.headers), hop(&mut head.headers)) else {
+    let Some(endpoint) = EndpointKey::of_stream(&head.headers) else {
+        return respond.send_reset(Reason::PROTOCOL_ERROR);
+    };
+    let Some(hop) = hop(&mut head.headers) else {
         return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
     let route = &match (protocol, head.headers.get(headers::UPGRADE)) {
@@ -164,7 +167,8 @@ impl Dispatch for Relay<'_> {
             return Err(Failed { point: FailurePoint::NothingSent, error: Some(self.refusal()) });
         };
         let Relay { router, route, repeatable, .. } = *self;
-        let (attempts, bodiless) = (&self.attempts, self.body.as_ref().is_none_or(Receiver::is_end_stream));
+        let attempts = &self.attempts;
+        let bodiless = self.body.as_ref().is_none_or(Receiver::is_end_stream);
         let destination = self.destination.as_deref();
         // Agents with destinations are never ejected, so the other node's retry could meet the same one each time.
         let holds_data = destination.is_some()
@@ -187,7 +191,12 @@ impl Dispatch for Relay<'_> {
             upload: OnceLock::new(),
             response_headers: Vec::new(),
         };
-        attempt.probe_timeout = attempt.upstream.probe().filter(|_| repeatable && attempt.has_alternative());
+        if let Some(limit) = attempt.upstream.probe()
+            && repeatable
+            && attempt.has_alternative()
+        {
+            attempt.probe_timeout = Some(limit);
+        }
         let copy = attempt.can_retry_locally().then(|| head.clone());
         if let Some(guard) = attempt.upstream.policy() {
             let admit = last_hop::admit(guard, self.last_hop, (&mut head, route.protocol), self.respond);
@@ -214,7 +223,9 @@ impl Dispatch for Relay<'_> {
         else {
             return Ok(());
         };
-        self.head = copy.filter(|_| attempt.can_retry_locally());
+        if copy.is_some() && attempt.can_retry_locally() {
+            self.head = copy;
+        }
         // Refusing would make the other node exclude this one, although it has a new tunnel or listener by now.
         let is_replaced = self.head.is_none() && attempt.transport.line().is_suspended();
         let (point, error) = match stop {
@@ -235,7 +246,8 @@ impl Relay<'_> {
     /// The reset code for a stream that no local agent can take.
     fn refusal(&self) -> Reason {
         let (failure, _) = self.router.no_upstream_reason(self.route, &self.attempts);
-        let (endpoint, protocol) = (&self.route.endpoint, self.route.protocol_name());
+        let endpoint = &self.route.endpoint;
+        let protocol = self.route.protocol_name();
         debug!(%endpoint, protocol, why = failure.reply().message, "refused a peer's request");
         if failure == Failure::TunnelOverloaded { overload_reason() } else { Reason::REFUSED_STREAM }
     }
@@ -283,7 +295,8 @@ async fn detour(
     let upstream = router.link(node, &route.endpoint.tenant).ok_or(Reason::REFUSED_STREAM)?;
     let (lane, sender) = upstream.target().open().await;
     let sender = sender.map_err(|_| Reason::REFUSED_STREAM)?;
-    let (attempts, transport) = (&Attempts::default(), lane.transport);
+    let attempts = &Attempts::default();
+    let transport = lane.transport;
     let attempt = RelayAttempt {
         router,
         route,

@@ -192,7 +192,8 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
     };
     session.join(&shared.siblings);
     let (mut control, _unread) = control.split();
-    let (mut draining, mut silent_polls) = (false, 0);
+    let mut draining = false;
+    let mut silent_polls = 0;
     loop {
         let incoming = tokio::select! {
             incoming = session.accept() => incoming,
@@ -225,7 +226,8 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
                 shared.tasks.spawn(shared.abort.clone().run_until_cancelled_owned(serve));
             }
             Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
-                let (query_handler, abort) = (shared.query_handler.clone(), shared.abort.clone());
+                let query_handler = shared.query_handler.clone();
+                let abort = shared.abort.clone();
                 let permits = match query::query_path(&incoming.request) {
                     Some(path) if path.starts_with(query::DETOUR_PREFIX) => shared.detour_permits.clone(),
                     _ => shared.query_permits.clone(),
@@ -235,7 +237,8 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
                 });
             }
             Some(Ok(mut incoming)) => {
-                let (router, abort) = (shared.router.clone(), shared.abort.clone());
+                let router = shared.router.clone();
+                let abort = shared.abort.clone();
                 let last_hop = (shared.last_hop)();
                 let span = start_span(&mut incoming.request, &shared.traces);
                 shared.tasks.spawn(boxed(|| async move {

@@ -102,9 +102,8 @@ impl RequestContext {
 
     /// Lets the hooks that run next call `request.retry`, and returns whether any can. None can for a connection.
     pub(super) fn allow_retries(&mut self, client: &Client, phase: &watch::Receiver<Phase>) -> bool {
-        let (Some(reroutes), Some(exchange)) = (&self.reroutes, &mut self.current.plugins) else {
-            return false;
-        };
+        let Some(reroutes) = &self.reroutes else { return false };
+        let Some(exchange) = &mut self.current.plugins else { return false };
         if self.head.protocol() != Protocol::Http {
             return false;
         }

@@ -78,8 +78,10 @@ impl InFlight {
         upstream: Arc<Upstream>,
         probe: Option<Duration>,
     ) -> InFlight {
-        let (target, load) = (upstream.target.clone(), upstream.load.clone());
-        let (registry, recorded) = (registry.clone(), AtomicBool::new(false));
+        let target = upstream.target.clone();
+        let load = upstream.load.clone();
+        let registry = registry.clone();
+        let recorded = AtomicBool::new(false);
         let successes_at_send = upstream.successes.load(Relaxed);
         let is_overdue = AtomicBool::new(false);
         let local = Local { registry, upstream, probe, successes_at_send, recorded, is_overdue };
@@ -182,7 +184,8 @@ mod tests {
 
     #[test]
     fn failed_detour_does_not_exclude_the_intermediate_node() {
-        let (far, other): (NodeId, NodeId) = ("far".parse().unwrap(), "other".parse().unwrap());
+        let far: NodeId = "far".parse().unwrap();
+        let other: NodeId = "other".parse().unwrap();
         let detour = Exclusion { target: Some(FIRST), through: Some(far.clone()) };
         assert!(detour.matches(FIRST, Some(&far)));
         assert!(!detour.matches(FIRST, None), "its own upstreams were not tried");

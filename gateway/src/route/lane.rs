@@ -32,7 +32,8 @@ pub(crate) async fn serve(
 
 async fn until_unused(lane: LaneGuard, control: ControlStream) {
     let (mut sender, mut receiver) = control.split();
-    let (target, transport) = (lane.target.clone(), lane.transport.clone());
+    let target = lane.target.clone();
+    let transport = lane.transport.clone();
     let is_worker = matches!(lane.kind, LaneKind::Worker(_));
     let may_have_streams = tokio::select! {
         // The control stream carries no messages. Its end means that the remote side accepts no more streams.

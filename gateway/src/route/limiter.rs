@@ -75,7 +75,8 @@ pub(crate) struct Permit([Option<share::Permit>; 2]);
 impl Limiter {
     pub(crate) fn new(config: LimitsConfig, metrics: Arc<Metrics>) -> Limiter {
         let queue = Queue { length: config.queue as usize, time: config.queue_timeout.into() };
-        let (per_endpoint, listeners) = (config.per_endpoint, RwLock::default());
+        let per_endpoint = config.per_endpoint;
+        let listeners = RwLock::default();
         Limiter { node: queue.limit(config.in_flight), per_endpoint, listeners, queue, metrics }
     }
 
@@ -187,7 +188,9 @@ impl Full {
 impl Permit {
     /// Releases the permits early for a long-lived stream. An idle WebSocket would otherwise hold them for days.
     pub(crate) fn release(&self) {
-        self.0.iter().flatten().for_each(share::Permit::release);
+        for permit in self.0.iter().flatten() {
+            permit.release();
+        }
     }
 }
 
@@ -216,11 +219,12 @@ mod tests {
     #[tokio::test]
     async fn queue_is_fifo_and_sheds_when_full() {
         let limits = limits(config(0, 2, 2));
-        let (a, b) = (key("a"), key("b"));
+        let a = key("a");
+        let b = key("b");
         let first = limits.acquire(&a, None, None).await.unwrap();
         let _second = limits.acquire(&a, None, None).await.unwrap();
-        let (mut third, mut fourth) =
-            (Box::pin(limits.acquire(&a, None, None)), Box::pin(limits.acquire(&a, None, None)));
+        let mut third = Box::pin(limits.acquire(&a, None, None));
+        let mut fourth = Box::pin(limits.acquire(&a, None, None));
         assert!(third.as_mut().now_or_never().is_none() && fourth.as_mut().now_or_never().is_none());
         assert_eq!(limits.acquire(&a, None, None).await.err(), Some(Failure::EndpointOverloaded));
         limits.acquire(&b, None, None).await.unwrap();

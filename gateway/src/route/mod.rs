@@ -137,7 +137,9 @@ impl Router {
         rosters: Rosters,
         grace: Duration,
     ) -> Self {
-        let (recent, rings, has_joined) = (Recent::default(), Rings::default(), AtomicBool::new(false));
+        let recent = Recent::default();
+        let rings = Rings::default();
+        let has_joined = AtomicBool::new(false);
         Router {
             registry,
             table,
@@ -185,7 +187,8 @@ impl Router {
     /// The route of a UDP flow. Nodes of release 0.3.0 list UDP listeners as TCP, so that route stands in while there is
     /// no other. A listener that really serves TCP refuses the flow.
     pub(crate) fn flow_route(&self, listener: &EndpointKey) -> RouteId {
-        let (udp, tcp) = (RouteId::udp(listener.clone()), listener.by(Protocol::Tcp).into());
+        let udp = RouteId::udp(listener.clone());
+        let tcp = listener.by(Protocol::Tcp).into();
         if self.exists(&udp) || !self.exists(&tcp) { udp } else { tcp }
     }
 
@@ -210,20 +213,24 @@ impl Router {
                 return selected;
             }
         }
-        self.pick_or_wait(
-            route,
-            criteria.claim(),
-            // The listener of a claim may be reconnecting, although its endpoint has had others throughout.
-            || {
-                !self.has_joined()
-                    || self.startup.is_active()
-                    || criteria.claim().is_some() && self.exists(route)
-            },
-            || self.pick(route, criteria),
-            || self.is_full(route, criteria) || self.owners.is_closed(&route.endpoint),
-        )
-        .await
-        .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))
+        let selected = self
+            .pick_or_wait(
+                route,
+                criteria.claim(),
+                // The listener of a claim may be reconnecting, although its endpoint has had others throughout.
+                || {
+                    !self.has_joined()
+                        || self.startup.is_active()
+                        || criteria.claim().is_some() && self.exists(route)
+                },
+                || self.pick(route, criteria),
+                || self.is_full(route, criteria) || self.owners.is_closed(&route.endpoint),
+            )
+            .await?;
+        if self.owners.has_changed(&route.endpoint, criteria.generation) {
+            return None;
+        }
+        Some(selected)
     }
 
     /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. If `always_wait` returns
@@ -446,9 +453,13 @@ impl Router {
         };
         let give_up =
             || is_served_elsewhere() && !may_resume() || self.is_full(route, criteria) || is_new_owner();
-        self.pick_or_wait(route, None, || false, || self.pick_local(route, criteria, remote_retry), give_up)
-            .await
-            .filter(|_| !self.owners.has_changed(&route.endpoint, criteria.generation))
+        let selected = self
+            .pick_or_wait(route, None, || false, || self.pick_local(route, criteria, remote_retry), give_up)
+            .await?;
+        if self.owners.has_changed(&route.endpoint, criteria.generation) {
+            return None;
+        }
+        Some(selected)
     }
 
     /// A node that serves the route, if this one has no listener for it.

@@ -314,7 +314,8 @@ mod tests {
 
     #[test]
     fn success_resets_the_streak_but_not_the_failure_rate() {
-        let (mut health, now) = (Health::default(), Instant::now());
+        let mut health = Health::default();
+        let now = Instant::now();
         // Two of three fail: never three in a row, but above the failure rate.
         let failures = (0..60u64).filter(|n| n % 3 != 0);
         let successes = |n: u64| n / 3 + 1;
@@ -326,7 +327,8 @@ mod tests {
         let mut health = Health::default();
         assert!((0..500).all(|n| !health.failed(Fault::Status, (0, n * 2), now, &rules(), || true)));
         // Failures older than the window do not count, and 31 requests in 30 s are below the minimum.
-        let (mut health, many) = (Health::default(), OutlierConfig { min_requests: 40, ..rules() });
+        let mut health = Health::default();
+        let many = OutlierConfig { min_requests: 40, ..rules() };
         let ejects =
             |n| health.failed(Fault::Status, (0, u64::from(n)), now + SECOND * 2 * n, &many, || true);
         assert!(!(0..300).any(ejects));
@@ -334,7 +336,8 @@ mod tests {
 
     #[test]
     fn ejection_time_doubles_and_one_probe_runs_at_a_time() {
-        let (mut health, mut now) = (Health::default(), Instant::now());
+        let mut health = Health::default();
+        let mut now = Instant::now();
         let start = now;
         assert_eq!(fail(&mut health, Fault::Unreachable, now, 5), Some(5));
         for expected in [1, 2, 4, 8, 16, 32, 60, 60] {
@@ -376,7 +379,8 @@ mod tests {
 
     #[test]
     fn ejection_waits_until_the_limit_allows_it() {
-        let (mut health, now) = (Health::default(), Instant::now());
+        let mut health = Health::default();
+        let now = Instant::now();
         assert!((0..50).all(|_| !health.failed(Fault::Status, (0, 0), now, &rules(), || false)));
         assert!(health.failed(Fault::Status, (0, 0), now, &rules(), || true));
         for (all, ejected, allowed) in
@@ -417,8 +421,11 @@ mod tests {
     fn invariants_hold_for_random_events() {
         for seed in 0..500 {
             let mut rng = StdRng::seed_from_u64(seed);
-            let (rules, mut now) = (rules(), Instant::now());
-            let (mut health, mut successes, mut probing) = (Health::default(), 0, false);
+            let rules = rules();
+            let mut now = Instant::now();
+            let mut health = Health::default();
+            let mut successes = 0;
+            let mut probing = false;
             for _ in 0..300 {
                 now += Duration::from_millis(rng.random_range(0..3000));
                 let fault = Fault::ALL[rng.random_range(0..Fault::ALL.len())];

@@ -175,7 +175,8 @@ impl Router {
                 CandidateState::Leaving => continue,
                 _ => &mut choices.fallback,
             };
-            let (target, load) = (target.clone(), upstream.load.clone());
+            let target = target.clone();
+            let load = upstream.load.clone();
             list.push(Candidate { target, weight: 1, load, location, through: None });
         }
         None

@@ -43,7 +43,8 @@ pub(crate) async fn send(
     piko_login::strip_cookies(&mut head.headers);
     let uri = Uri::builder().scheme(Scheme::HTTP).authority(endpoint.endpoint.as_str());
     let uri = uri.path_and_query(head.uri.path_and_query().map_or("/", |target| target.as_str())).build();
-    (head.uri, head.version) = (uri.map_err(|_| unreachable(Failure::InvalidEndpoint))?, Version::HTTP_2);
+    head.uri = uri.map_err(|_| unreachable(Failure::InvalidEndpoint))?;
+    head.version = Version::HTTP_2;
     for (name, value) in route.endpoint.headers() {
         let value = HeaderValue::from_str(value).map_err(|_| unreachable(Failure::InvalidEndpoint))?;
         head.headers.insert(name, value);
@@ -98,7 +99,8 @@ impl Dispatch for Subrequest<'_> {
     }
 
     async fn select(&mut self) -> Result<InFlight, SendError> {
-        let (excluded, repeatable) = (&self.attempts.excluded, self.head.method().is_idempotent());
+        let excluded = &self.attempts.excluded;
+        let repeatable = self.head.method().is_idempotent();
         let criteria =
             Criteria { excluded, repeatable, key: None, preference: None, generation: self.generation };
         let selected = self.router.select(&self.route, criteria).await;

@@ -138,7 +138,8 @@ impl Targets {
     /// Creates a target with a new ID.
     pub(crate) fn add(&self, kind: Kind, transport: impl Into<Transport>) -> Arc<Target> {
         let id = TargetId(self.next.fetch_add(1, Relaxed) + 1);
-        let (lanes, primary_worker) = (ArcSwap::default(), workers::current());
+        let lanes = ArcSwap::default();
+        let primary_worker = workers::current();
         let max_inflight = match kind {
             Kind::Agent { .. } => self.per_tunnel,
             // A link carries requests for all of the node's agents, and that node enforces the per-tunnel limit.
@@ -431,7 +432,9 @@ pub(crate) mod tests {
         assert!(agent.is_full() && !link.is_full());
         agent.leave();
         assert!(!agent.is_full(), "a slot is free again");
-        (2..MAX_REQUESTS).for_each(|_| link.enter());
+        for _ in 2..MAX_REQUESTS {
+            link.enter();
+        }
         assert!(link.is_full());
     }
 }

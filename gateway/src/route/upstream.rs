@@ -69,8 +69,10 @@ pub(super) enum UpstreamStatus {
 
 impl Upstream {
     pub(super) fn new(target: Arc<Target>, route: RouteId, options: ListenerOptions) -> Arc<Upstream> {
-        let (load, successes) = (Load::default(), AtomicU64::new(0));
-        let (status, down) = (AtomicU8::new(UpstreamStatus::Healthy as u8), AtomicBool::new(false));
+        let load = Load::default();
+        let successes = AtomicU64::new(0);
+        let status = AtomicU8::new(UpstreamStatus::Healthy as u8);
+        let down = AtomicBool::new(false);
         Arc::new(Upstream {
             target,
             route,

@@ -50,7 +50,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn loss_and_return_are_reported() {
-        let (lost, missing) = (Metrics::new(0).node.address_lost, Cell::new(false));
+        let lost = Metrics::new(0).node.address_lost;
+        let missing = Cell::new(false);
         let mut reporting = pin!(report([192, 0, 2, 1].into(), lost.clone(), || missing.get()));
         for is_missing in [false, true, false] {
             missing.set(is_missing);

@@ -29,7 +29,10 @@ impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned + Send + 'sta
     /// Writes the value if it has changed. The next call retries a failure.
     pub(crate) async fn save(&self) {
         let mut saved = self.saved.lock().await;
-        let Some(file) = self.file.clone().filter(|_| *self.value.lock() != *saved) else { return };
+        let Some(file) = self.file.clone() else { return };
+        if *self.value.lock() == *saved {
+            return;
+        }
         let value = self.value.lock().clone();
         let write = spawn_blocking(move || file.overwrite(&value).map(|()| value).map_err(|e| e.to_string()));
         match write.await.unwrap_or_else(|e| Err(e.to_string())) {

@@ -87,7 +87,8 @@ mod tests {
 
     #[test]
     fn only_serving_nodes_drain_and_leaving_is_final() {
-        let (lifecycle, mut done) = (Lifecycle::new(), 0);
+        let lifecycle = Lifecycle::new();
+        let mut done = 0;
         assert_eq!(lifecycle.drain(|| done += 1), Phase::Starting);
         assert_eq!(lifecycle.resume(|| done += 1), Phase::Starting, "it has not joined yet");
         lifecycle.joined();

@@ -44,7 +44,8 @@ impl Workers {
     /// # Errors
     /// Returns an error if a thread or its runtime cannot be created.
     pub fn start(count: NonZero<usize>) -> std::io::Result<Arc<Workers>> {
-        let (mut handles, mut running) = (Vec::new(), Vec::new());
+        let mut handles = Vec::new();
+        let mut running = Vec::new();
         for index in 0..count.get() {
             let (handle, sender) = start_one(index)?;
             handles.push(handle);
@@ -142,7 +143,8 @@ mod tests {
 
     /// Blocks a worker's thread until the sender is used or dropped.
     async fn block(worker: &Handle) -> mpsc::Sender<()> {
-        let ((release, released), (start, started)) = (mpsc::channel::<()>(), oneshot::channel::<()>());
+        let (release, released) = mpsc::channel::<()>();
+        let (start, started) = oneshot::channel::<()>();
         worker.spawn(async move {
             start.send(()).unwrap();
             let _ = released.recv_timeout(DEADLINE);

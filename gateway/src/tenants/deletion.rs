@@ -55,7 +55,8 @@ impl Deletions {
     pub(crate) fn record(&self, tenants: &Tenants, overlay: &Overlay) {
         // A tenant may have moved from the file to the document.
         let Some(document) = &overlay.document else { return };
-        let (file, known) = (overlay.file(), self.revocations.current());
+        let file = overlay.file();
+        let known = self.revocations.current();
         let has_shared_key = file.proxy.auth.is_enabled() || file.upstream.auth.is_enabled();
         let removal = |id: TenantId, at: u64| has_shared_key.then(|| Revocation::of_removal(id, at));
         let is_gone = |id: &TenantId| !tenants.contains(id);

@@ -23,13 +23,20 @@ pub(super) fn listener(
     policy: Option<&ListenerPolicy>,
 ) -> (Public, Box<ListenerDetails>) {
     let proxy = &snapshot.config.proxy;
-    let derived =
-        dialed.filter(|_| endpoint.tenant.is_none()).and_then(|host| Addresses::at_host(proxy, host));
+    let derived = match dialed {
+        Some(host) if endpoint.tenant.is_none() => Addresses::at_host(proxy, host),
+        _ => None,
+    };
     let addresses = derived.as_ref().unwrap_or(&*snapshot.addresses);
-    let (is_tcp, needs_credentials) = (protocol == Protocol::Tcp, snapshot.policies.authenticates(endpoint));
-    let closed = match is_tcp {
-        true => (!proxy.anonymous_forward && !needs_credentials).then_some(NO_FORWARD),
-        false => addresses.no_port_hosts().filter(|_| policy.is_some_and(|policy| policy.destinations)),
+    let is_tcp = protocol == Protocol::Tcp;
+    let needs_credentials = snapshot.policies.authenticates(endpoint);
+    let has_destinations = policy.is_some_and(|policy| policy.destinations);
+    let closed = if is_tcp && !proxy.anonymous_forward && !needs_credentials {
+        Some(NO_FORWARD)
+    } else if !is_tcp && has_destinations {
+        addresses.no_port_hosts()
+    } else {
+        None
     };
     let mut public =
         if closed.is_some() { Public::default() } else { addresses.urls(endpoint, protocol, hosts) };
@@ -48,7 +55,9 @@ pub(super) fn listener(
     let mut details = Box::<ListenerDetails>::default();
     details.no_url = is_missing.then(|| closed.unwrap_or_else(|| addresses.no_url(endpoint)).to_owned());
     details.needs_credentials = needs_credentials;
-    details.timeout_ms = timeout.filter(|_| !is_tcp).map(|timeout| timeout.as_millis() as u64);
+    if !is_tcp {
+        details.timeout_ms = timeout.map(|timeout| timeout.as_millis() as u64);
+    }
     (public, details)
 }
 

@@ -46,7 +46,8 @@ impl Agent {
     }
 
     pub(super) fn kind(&self) -> Kind {
-        let (agent_id, version) = (self.id.clone(), self.version.clone());
+        let agent_id = self.id.clone();
+        let version = self.version.clone();
         Kind::Agent { addr: self.addr, agent_id, key: agent_key(&self.id), version }
     }
 

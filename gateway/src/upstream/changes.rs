@@ -44,7 +44,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn sustained_changes_are_limited_to_100_per_second() {
-        let (mut changes, start) = (Changes::default(), Instant::now());
+        let mut changes = Changes::default();
+        let start = Instant::now();
         for _ in 0..=BURST {
             changes.ready().await;
             changes.count(Instant::now());

@@ -134,7 +134,9 @@ impl Grant {
         let value = |text: &str| HeaderValue::from_str(text).map_err(|_| Denied::Invalid);
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, value(&format!("Bearer {replacement}"))?);
-        if let Some(tenant) = self.tenant.as_ref().filter(|_| current.names_tenant) {
+        if let Some(tenant) = &self.tenant
+            && current.names_tenant
+        {
             headers.insert(TENANT_ID, value(tenant.as_str())?);
         }
         let admitted = guard.admit(&headers, None).await?;

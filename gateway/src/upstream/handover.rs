@@ -25,7 +25,9 @@ impl Handover {
     /// Makes the listeners a last resort. Only the first call counts, which bounds the work that an agent can cause.
     pub(super) fn start(&mut self, listeners: &mut HashMap<u64, Registration>) {
         if matches!(self, Handover::No) {
-            listeners.values_mut().for_each(Registration::demote);
+            for listener in listeners.values_mut() {
+                listener.demote();
+            }
             *self = Handover::Unreplaced(Box::pin(sleep(CHECK_INTERVAL)));
         }
     }

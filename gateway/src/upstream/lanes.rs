@@ -79,13 +79,19 @@ impl Lane {
         };
         let attached = shared.options.tunnels.attach(&tunnel, opener.windows(), from, resumption);
         // Checked after attaching, so that the tunnel's task either sees this lane or has already closed.
-        let lane = match workers::current().filter(|_| !tunnel.line().link().is_closed()) {
-            Some(_) if is_bulk => tunnel.target.add_bulk_lane(opener),
-            worker => worker.and_then(|worker| tunnel.target.add_lane(worker, opener)),
+        if tunnel.line().link().is_closed() {
+            return;
+        }
+        let Some(worker) = workers::current() else { return };
+        let lane = if is_bulk {
+            tunnel.target.add_bulk_lane(opener)
+        } else {
+            tunnel.target.add_lane(worker, opener)
         };
         // Another connection may have been first.
         let Some(lane) = lane else { return };
-        let (_open, abort) = (shared.metrics.upstream.lane_opened(), shared.abort.child_token());
+        let _open = shared.metrics.upstream.lane_opened();
+        let abort = shared.abort.child_token();
         tokio::select! {
             () = lane::serve(lane, driver.resumable(attached.connection.handle()).run(), control, &abort) => {}
             never = outage::release_when_silent(&attached.connection, &tunnel.agent, shared) => match never {},

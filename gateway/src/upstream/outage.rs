@@ -29,7 +29,9 @@ pub(super) async fn watch(tunnel: &Tunnel, connection: &Connection, shared: &Sha
 }
 
 async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &Shared) {
-    let (agent, line, tunnels) = (&tunnel.agent, tunnel.line(), &shared.options.tunnels);
+    let agent = &tunnel.agent;
+    let line = tunnel.line();
+    let tunnels = &shared.options.tunnels;
     info!(agent.addr = %agent.addr, agent.id, streams = tunnel.target.inflight(), "tunnel suspended");
     let _counted = shared.metrics.upstream.tunnel_suspended();
     let not_resumed = async {

@@ -41,7 +41,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn handshakes_in_progress_precede_new_ones() {
         const ROUND_TRIPS: usize = 4;
-        let (in_progress, mut handshakes) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+        let in_progress = Arc::new(AtomicUsize::new(0));
+        let mut handshakes = JoinSet::new();
         for _ in 0..1_000 {
             let in_progress = in_progress.clone();
             handshakes.spawn(async move {

@@ -27,7 +27,8 @@ pub(super) fn accept(
     watch: &StateHandle,
     shared: &Arc<Shared>,
 ) -> HeaderMap {
-    let (upgrade, settings) = (hyper::upgrade::on(&mut request), shared.options.tunnel.clone());
+    let upgrade = hyper::upgrade::on(&mut request);
+    let settings = shared.options.tunnel.clone();
     let parked = async move {
         let mut io = raw(upgrade.await.ok()?, kind, &settings).await;
         Greeting::Parked.send(&mut io).await.ok()?;

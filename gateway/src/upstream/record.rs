@@ -78,6 +78,8 @@ impl Tunnel {
     /// Closes the tunnel and its lanes at once, instead of letting their streams finish.
     pub(super) fn abort(&self, reason: CloseReason) {
         self.line().close(reason);
-        self.connections.lock().iter().for_each(|connection| connection.line.close(reason));
+        for connection in self.connections.lock().iter() {
+            connection.line.close(reason);
+        }
     }
 }

@@ -58,7 +58,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn plugins_are_checked_only_while_a_go_agent_is_connected() {
-        let (reloads, checks, chain) = (Reloads::default(), Cell::new(0_u32), RefCell::new(None));
+        let reloads = Reloads::default();
+        let checks = Cell::new(0_u32);
+        let chain = RefCell::new(None);
         let mut watching = pin!(reloads.watch_plugins::<u8>(|| {
             checks.set(checks.get() + 1);
             chain.borrow().clone()

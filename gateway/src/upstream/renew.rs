@@ -55,8 +55,10 @@ async fn check(
         return Err((NOT_PERMITTED, format!("the token does not permit {endpoint}")));
     }
     // Plugins admitted the listeners on the strength of the previous claims.
-    let chain = shared.snapshot.load().plugins.current().filter(|chain| chain.has(Hook::Listen));
-    let chain = chain.filter(|_| claims.json() != current.json());
+    let chain = match shared.snapshot.load().plugins.current() {
+        Some(chain) if chain.has(Hook::Listen) && claims.json() != current.json() => Some(chain),
+        _ => None,
+    };
     for Admitted { listen, port, mut plugin_allowed } in listeners {
         if let Some(chain) = &chain {
             plugin_allowed = match admit::on_listen(chain.clone(), agent, Some(&claims), &listen).await {

@@ -67,7 +67,8 @@ impl Reporter {
 
     /// Tells every node that an agent has started, since it cannot know where its previous process had tunnels.
     pub(super) fn report_start(&self, agent: &Agent, tunnels: &Tunnels, stop: &CancellationToken) {
-        let (Some(instance), key) = (agent.instance, agent_key(&agent.id)) else { return };
+        let Some(instance) = agent.instance else { return };
+        let key = agent_key(&agent.id);
         tunnels.instance_started(instance, key);
         for node in self.links.nodes() {
             self.notify(node, format!("{STARTED}?{}&{key}", hex::encode(instance)), stop);
@@ -75,8 +76,11 @@ impl Reporter {
     }
 
     fn notify(&self, node: NodeId, path: String, stop: &CancellationToken) {
-        let (links, linked) = (self.links.clone(), self.links.by_id(&node).is_some());
-        let Some(permit) = self.permits.clone().try_acquire_owned().ok().filter(|_| linked) else { return };
+        if self.links.by_id(&node).is_none() {
+            return;
+        }
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else { return };
+        let links = self.links.clone();
         // Detached: the permit bounds these tasks, and `query` has a timeout.
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             if let Err(error) = query(&links, &node, &Method::POST, &path).await {

@@ -64,7 +64,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn latest_report_applies_once_per_second() {
-        let (mut reports, start) = (Reports::default(), Instant::now());
+        let mut reports = Reports::default();
+        let start = Instant::now();
         assert!(!reports.defer(1, false), "the first report applies immediately");
         reports.changed(1, start);
         for n in 0..1000 {

@@ -103,15 +103,19 @@ impl UpstreamPort {
         let accepting = CancellationToken::new();
         let upstream = UpstreamPort { shared, port, background: TaskTracker::new(), accepting };
         let Shared { options, registry, snapshot, reloads, .. } = &*upstream.shared;
-        let (snapshot, reloads, stop) = (snapshot.clone(), reloads.clone(), upstream.accepting.clone());
+        let snapshot = snapshot.clone();
+        let reloads = reloads.clone();
+        let stop = upstream.accepting.clone();
         upstream.background.spawn(async move {
             stop.run_until_cancelled(reloads.watch_plugins(move || snapshot.load().plugins.current())).await;
         });
         let publish = cluster_size::publish(table, upstream.shared.cluster_size.clone());
         upstream.background.spawn(upstream.accepting.clone().run_until_cancelled_owned(publish));
         if options.rebalance.threshold > 0.0 {
-            let (config, stop) = (options.rebalance.clone(), upstream.accepting.clone());
-            let (tunnels, registry) = (options.tunnels.clone(), registry.clone());
+            let config = options.rebalance.clone();
+            let stop = upstream.accepting.clone();
+            let tunnels = options.tunnels.clone();
+            let registry = registry.clone();
             upstream.background.spawn(rebalance::run(
                 config,
                 tunnels,
@@ -126,7 +130,8 @@ impl UpstreamPort {
     /// Accepts agents.
     pub(crate) fn listen(&self, listener: TcpListener) -> std::io::Result<()> {
         // Tunnels are few and long-lived, so assign them to workers round-robin.
-        let (workers, shared) = (self.shared.options.workers.clone(), self.shared.clone());
+        let workers = self.shared.options.workers.clone();
+        let shared = self.shared.clone();
         let next_worker = move |_| workers.next().clone();
         self.port.accept(listener, &Handle::current(), next_worker, move |accepted| {
             let shared = shared.clone();
@@ -187,9 +192,11 @@ pub(crate) struct AgentHandoff {
 impl AgentHandoff {
     /// Moves a connection whose TLS handshake has not started to the upstream port, and under its limits.
     pub(crate) fn adopt(&self, accepted: AcceptedConnection, tls: Acceptor) {
-        let (shared, worker) = (self.shared.clone(), self.shared.options.workers.next().clone());
+        let shared = self.shared.clone();
+        let worker = self.shared.options.workers.next().clone();
         self.port.adopt(accepted, &worker, move |accepted| {
-            let (shared, tls) = (shared.clone(), tls.clone());
+            let shared = shared.clone();
+            let tls = tls.clone();
             async move {
                 let abort = shared.abort.clone();
                 abort.run_until_cancelled(serve_handshake(accepted, &tls, shared)).await;
@@ -233,7 +240,8 @@ async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: A
     }
     let limits = ConnLimits { write: Some(shared.options.tunnel.max_outage()), ..LIMITS };
     let Some(conn) = tls.open(accepted, limits).await else { return };
-    let (addr, watch) = (conn.from(), conn.watch());
+    let addr = conn.from();
+    let watch = conn.watch();
     let client = tls.client(&conn).map(Arc::new);
     serve_http(conn, addr, client, watch, shared).await;
 }
@@ -249,7 +257,8 @@ async fn serve_http(
         if let Some(client) = &client {
             request.extensions_mut().insert(client.clone());
         }
-        let (shared, watch) = (shared.clone(), watch.clone());
+        let shared = shared.clone();
+        let watch = watch.clone();
         async move { Ok::<_, std::convert::Infallible>(handle_handshake(request, addr, watch, shared).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
@@ -266,7 +275,8 @@ async fn serve_http(
 
 /// The response to `piko forward`, which has dialed this port or `proxy.agent_host`.
 fn redirect_client(endpoint: &str, shared: &Shared) -> Rejection {
-    let (refusal, snapshot) = (handshake::Refusal::NotFound, shared.snapshot.load());
+    let refusal = handshake::Refusal::NotFound;
+    let snapshot = shared.snapshot.load();
     let url = endpoint
         .parse()
         .ok()

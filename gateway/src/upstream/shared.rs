@@ -90,7 +90,8 @@ impl Shared {
         planned: usize,
     ) -> Result<(), Refusal> {
         let Some(tenant) = self.router.tenancy.share_of(&endpoint.tenant) else { return Ok(()) };
-        let (max, (held, used)) = (self.options.per_tenant, self.registry.tenant_endpoints(tenant));
+        let max = self.options.per_tenant;
+        let (held, used) = self.registry.tenant_endpoints(tenant);
         if tenant.is_some() && held + planned >= max {
             return Err(("too_many_listeners", format!("a tenant has at most {max} endpoints on a node")));
         }

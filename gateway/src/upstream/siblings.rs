@@ -45,7 +45,10 @@ pub(crate) fn handle_peer_request(
     query: Option<&str>,
     registry: &Registry,
 ) -> Option<Response<Full<Bytes>>> {
-    let (agent, route) = query.filter(|_| method == Method::GET && path == PATH)?.split_once('&')?;
+    if method != Method::GET || path != PATH {
+        return None;
+    }
+    let (agent, route) = query?.split_once('&')?;
     let route = String::from_utf8(hex::decode(route).ok()?).ok()?.parse().ok()?;
     Some(Response::new(serde_json::to_vec(&registry.siblings(&route, agent.parse().ok()?)).ok()?.into()))
 }

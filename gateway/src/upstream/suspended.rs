@@ -41,7 +41,8 @@ impl Share<'_> {
     /// Records the tunnel's memory, and returns the tunnels that must close to meet the budget: the oldest of the
     /// tenant that holds most.
     pub(super) fn set(&self, bytes: usize) -> Vec<BundleName> {
-        let (ledger, mut evicted) = (&mut *self.all.0.lock(), Vec::new());
+        let ledger = &mut *self.all.0.lock();
+        let mut evicted = Vec::new();
         if let Some((_, tenant, held)) = ledger.tunnels.get_mut(&self.key) {
             // Capped, so that the sum fits in 32 bits.
             ledger.holdings.remove(tenant, std::mem::replace(held, bytes.min(BUDGET + 1)));
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn the_tenant_that_holds_most_goes_first() {
-        let (all, [old, busy]) = (Suspended::default(), [(); 2].map(|()| BundleName::random()));
+        let all = Suspended::default();
+        let [old, busy] = [(); 2].map(|()| BundleName::random());
         let quiet = all.enter(old, &"quiet".parse().ok());
         assert!(quiet.set(1).is_empty());
         assert!(all.enter(busy, &"busy".parse().ok()).set(BUDGET) == [busy]);
@@ -90,7 +92,8 @@ mod tests {
 
     #[test]
     fn the_oldest_tunnels_go_first() {
-        let (all, names) = (Suspended::default(), [(); 3].map(|()| BundleName::random()));
+        let all = Suspended::default();
+        let names = [(); 3].map(|()| BundleName::random());
         let [first, second, third] = names.map(|name| all.enter(name, &None));
         assert!(second.set(BUDGET / 2).is_empty() && first.set(BUDGET / 2).is_empty());
         assert!(third.set(1) == [names[0]]);

@@ -34,9 +34,11 @@ pub(super) async fn run(io: BoxIo, agent: &Arc<Agent>, resumption: Option<Resump
     };
     shared.metrics.upstream.handshake_accepted();
     let _open = shared.metrics.upstream.tunnel_opened();
-    let (tunnels, windows) = (&shared.options.tunnels, opener.windows().clone());
+    let tunnels = &shared.options.tunnels;
+    let windows = opener.windows().clone();
     let entry = tunnels.enter(agent, shared.targets.add(agent.kind(), opener));
-    let (tunnel, line) = (&*entry.tunnel, entry.tunnel.line());
+    let tunnel = &*entry.tunnel;
+    let line = entry.tunnel.line();
     let attached = tunnels.attach(&entry.tunnel, &windows, agent.addr, resumption);
     shared.events.publish(agent.connected());
     let (mut sender, mut receiver) = control.split();

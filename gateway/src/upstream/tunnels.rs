@@ -55,7 +55,8 @@ pub(super) struct Attached<'a> {
 
 impl Tunnels {
     pub(super) fn enter(&self, agent: &Arc<Agent>, target: Arc<Target>) -> Entry<'_> {
-        let (tunnel, mut table) = (Arc::new(Tunnel::new(agent.clone(), target)), self.table.lock());
+        let tunnel = Arc::new(Tunnel::new(agent.clone(), target));
+        let mut table = self.table.lock();
         table.records.insert(agent.bundle, tunnel.clone());
         table.by_instance.extend(agent.instance.map(|instance| (instance, agent.bundle)));
         Entry { tunnels: self, tunnel }
@@ -218,7 +219,8 @@ impl Tunnels {
 impl Drop for Entry<'_> {
     fn drop(&mut self) {
         self.tunnel.abort(CloseReason::Ended);
-        let (Agent { bundle, instance, .. }, mut table) = (&*self.tunnel.agent, self.tunnels.table.lock());
+        let Agent { bundle, instance, .. } = &*self.tunnel.agent;
+        let mut table = self.tunnels.table.lock();
         table.records.remove(bundle);
         if let Some(instance) = instance {
             table.by_instance.remove(&(*instance, *bundle));
@@ -248,17 +250,19 @@ mod tests {
 
     #[tokio::test]
     async fn shedding_skips_tunnels_with_too_many_listeners() {
-        let (tunnels, targets) = (Tunnels::default(), Targets::new(1));
+        let tunnels = Tunnels::default();
+        let targets = Targets::new(1);
         let enter = async |listeners| {
             let grant = Grant::new(AdmittedRequest::anonymous(None), &HeaderMap::new(), &Default::default());
-            let (agent, (opener, driver)) =
-                (Arc::new(Agent::new(([127, 0, 0, 1], 1).into(), grant)), tunnel().await);
+            let agent = Arc::new(Agent::new(([127, 0, 0, 1], 1).into(), grant));
+            let (opener, driver) = tunnel().await;
             let entry = tunnels.enter(&agent, targets.add(agent.kind(), opener));
             entry.tunnel.set_listeners(listeners);
             (entry, driver)
         };
         let is_leaving = |entry: &Entry<'_>| entry.tunnel.line().role() == Role::Leaving;
-        let ((small, _small), (large, _large)) = (enter(2).await, enter(10).await);
+        let (small, _small) = enter(2).await;
+        let (large, _large) = enter(10).await;
         assert_eq!(tunnels.shed(1, 5), 2, "a step is at least one tunnel");
         assert!(is_leaving(&small) && !is_leaving(&large));
         assert_eq!(tunnels.shed(5, 5), 0, "a tunnel is drained only once");

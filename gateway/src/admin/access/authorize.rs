@@ -18,13 +18,17 @@ pub(crate) fn is_query(method: &Method) -> bool {
 
 /// Captured requests hold the data of clients and an export holds keys, which a token for monitoring must not reveal.
 fn needs_write<B>(request: &Request<B>) -> bool {
-    let (method, path, query) = (request.method(), request.uri().path(), request.uri().query());
+    let method = request.method();
+    let path = request.uri().path();
+    let query = request.uri().query();
     !is_query(method) || path == EXPORT_PATH || requests::parse(method, path, query).is_some()
 }
 
 /// Returns the response to a request that is not allowed.
 pub(crate) async fn refusal<B>(request: &Request<B>, auth: &AdminAuth) -> Option<AdminResponse> {
-    let (method, path, query) = (request.method(), request.uri().path(), request.uri().query());
+    let method = request.method();
+    let path = request.uri().path();
+    let query = request.uri().query();
     let is_local_query = is_query(method) && value(query, "forward").is_none();
     if auth.open_probes && is_local_query && matches!(path, "/health" | "/ready") {
         return None;

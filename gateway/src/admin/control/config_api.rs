@@ -121,15 +121,14 @@ async fn read(resource: &Resource, state: &State) -> AdminResponse {
             let revoked = matches!(resource, Resource::Export).then(|| state.revocations.local.current());
             let render = move |document: &Document| {
                 let Some(revoked) = &revoked else { return dynamic::render(document) };
-                let (mut export, mut list) = (
-                    dynamic::export(document),
-                    revoked.entries().filter(|entry| !entry.is_void()).collect::<Vec<_>>(),
-                );
+                let mut export = dynamic::export(document);
+                let mut list = revoked.entries().filter(|entry| !entry.is_void()).collect::<Vec<_>>();
                 list.sort_unstable_by_key(|&entry| (&entry.value, entry.kind, &entry.tenant));
                 export["revocations"] = serde_json::json!(list);
                 export
             };
-            let (_guard, document) = (state.query_lock.lock().await, document.clone());
+            let _guard = state.query_lock.lock().await;
+            let document = document.clone();
             let rendered = spawn_blocking(move || json(&render(&document))).await;
             rendered.unwrap_or_else(|e| error(StatusCode::INTERNAL_SERVER_ERROR, "internal", &e.to_string()))
         }
@@ -149,9 +148,12 @@ async fn write(
     if let Some(refusal) = commands::refusal(&state, request.uri().path(), false) {
         return Err(refusal.into());
     }
-    let Some(dynamic) = state.dynamic.as_ref().filter(|_| state.snapshot.load().config.dynamic.store) else {
-        let message = "this node accepts no changes through the API; set dynamic.store, or change its file or dynamic.url";
-        return Err(error(StatusCode::CONFLICT, "config_read_only", message).into());
+    let dynamic = match &state.dynamic {
+        Some(dynamic) if state.snapshot.load().config.dynamic.store => dynamic,
+        _ => {
+            let message = "this node accepts no changes through the API; set dynamic.store, or change its file or dynamic.url";
+            return Err(error(StatusCode::CONFLICT, "config_read_only", message).into());
+        }
     };
     let dry_run = is_dry_run(request.uri().query())
         .map_err(|message| error(StatusCode::BAD_REQUEST, "bad_query", &message))?;

@@ -38,7 +38,8 @@ pub(crate) async fn revoke(query: Option<&str>, state: &State) -> AdminResponse 
     info!(%kind, value = entry.value, tenant, blocked = entry.is_blocked(), "{action} by admin command");
     let nodes = state.revocations.revoke(&entry).await;
     let value_if = |matches: bool| matches.then(|| entry.value.clone());
-    let (subject, tenant) = (value_if(entry.kind == RevocationKind::Subject), tenant.map(str::to_owned));
+    let subject = value_if(entry.kind == RevocationKind::Subject);
+    let tenant = tenant.map(str::to_owned);
     state.events.publish(match is_lift {
         true => Event::BlockLifted { subject, tenant },
         false => Event::TokenRevoked {
@@ -74,7 +75,9 @@ fn view(entry: &Revocation) -> Value {
         view["kind"] = "tenant".into();
     }
     if let Some(id) = entry.deleted_tenant() {
-        (view["kind"], view["value"], view["deleted"]) = ("tenant".into(), id.as_str().into(), true.into());
+        view["kind"] = "tenant".into();
+        view["value"] = id.as_str().into();
+        view["deleted"] = true.into();
     }
     if entry.is_blocked() {
         view["blocked"] = true.into();
@@ -116,8 +119,11 @@ fn order(entry: Revocation, list: &RevocationList, tenants: &Tenants) -> Result<
 
 /// Rejects unknown and empty parameters: ignoring a mistyped `tenant` would revoke the wrong tokens.
 fn parse(query: &str, revoked_at: u64) -> Result<Revocation, String> {
-    let (mut selectors, mut tenant, mut expires_at) = (Vec::new(), None, None);
-    let (mut block, mut lift) = (false, false);
+    let mut selectors = Vec::new();
+    let mut tenant = None;
+    let mut expires_at = None;
+    let mut block = false;
+    let mut lift = false;
     for (name, value) in url::form_urlencoded::parse(query.as_bytes()) {
         match &*name {
             "id" => selectors.push((RevocationKind::Id, value.into_owned())),

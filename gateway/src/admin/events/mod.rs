@@ -78,7 +78,8 @@ pub(super) async fn collect(selection: &Selection, state: &State) -> Batch {
     let mut cursor = selection.after.clone().unwrap_or_else(Cursor::now);
     let (remote, unresponsive) =
         peers::fetch_all::<Page>(state, LOCAL_PATH, Some(&local_query(selection))).await;
-    let (mut events, mut missed) = (Vec::new(), 0_u64);
+    let mut events = Vec::new();
+    let mut missed = 0_u64;
     for page in remote.into_iter().chain([state.events.read(selection)]) {
         cursor.advance(page.log, page.position);
         missed = missed.saturating_add(page.missed);

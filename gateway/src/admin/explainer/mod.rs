@@ -37,7 +37,8 @@ impl Explainer {
         is_udp: bool,
     ) -> Result<Explanation, String> {
         let snapshot = self.snapshot.load();
-        let (policies, hosts) = (&*snapshot.policies, snapshot.reservations.load());
+        let policies = &*snapshot.policies;
+        let hosts = snapshot.reservations.load();
         let Simulated {
             selection,
             tenant,
@@ -82,7 +83,10 @@ impl Explainer {
                 "the destination must also be in the listener's `destinations`, which only the agent knows";
             explanation.notes.push(note.to_owned());
         }
-        let name = endpoint.filter(|_| request.tcp).or(request.host.as_deref());
+        let name = match endpoint {
+            Some(endpoint) if request.tcp => Some(endpoint),
+            _ => request.host.as_deref(),
+        };
         if let Some(owner) = name.and_then(|name| hosts.host(name)).filter(|owner| owner.is_reserved) {
             let note = format!("the host is reserved for {}, but no listener claims it now", owner.endpoint);
             explanation.notes.push(note);

@@ -87,11 +87,14 @@ impl ErrorView {
 
 impl Row {
     pub(super) fn of(candidate: CandidateView, local: &NodeId) -> Row {
-        let (state, share, inflight) = (candidate.state.as_str(), round(candidate.share), candidate.inflight);
-        let (priority, listener_policy) = (candidate.priority, candidate.has_policy);
+        let state = candidate.state.as_str();
+        let share = round(candidate.share);
+        let inflight = candidate.inflight;
+        let priority = candidate.priority;
+        let listener_policy = candidate.has_policy;
         match candidate.to {
             CandidateTarget::Local { agent, addr, down, ejection } => {
-                let ejection = ejection.filter(|_| !down);
+                let ejection = if down { None } else { ejection };
                 let why = match candidate.state {
                     CandidateState::Standby => standby(priority),
                     CandidateState::Good if listener_policy == Some(true) => {
@@ -116,7 +119,8 @@ impl Row {
                     _ => "the agent is shutting down".to_owned(),
                 };
                 let tried_in_secs = ejection.map(|(_, left)| left.as_secs_f64().ceil() as u64);
-                let (agent, addr) = (Some(agent), Some(addr.to_string()));
+                let agent = Some(agent);
+                let addr = Some(addr.to_string());
                 Row {
                     node: local.clone(),
                     agent,

@@ -108,7 +108,8 @@ pub(crate) async fn handle(state: &State, query: Option<&str>, host: Option<&str
 impl EndpointView {
     /// `node` lists only the routes of this endpoint.
     fn add_node(&mut self, endpoint: &EndpointKey, node: &NodeView, report: Option<NodeStats>) {
-        let (id, responded) = (&node.identity.id, report.is_some());
+        let id = &node.identity.id;
+        let responded = report.is_some();
         let mut report = report.unwrap_or_default();
         let rate = report.endpoints.remove(&self.endpoint).unwrap_or_default();
         let mut traffic = Traffic { rate, ..Traffic::default() };

@@ -51,7 +51,8 @@ pub(crate) fn collect(
     // A client may enter at any node, and meets the policies of that one.
     let is_uniform = active()
         .all(|(_, report)| report.as_ref().is_some_and(|report| report.digest.as_deref() == Some(digest)));
-    let (mut claims, mut all) = (claims(snapshot), BTreeMap::<String, Exposure>::new());
+    let mut claims = claims(snapshot);
+    let mut all = BTreeMap::<String, Exposure>::new();
     for (node, report) in active() {
         let listeners = report.as_ref().and_then(|report| report.listener_guards.as_ref());
         for route in node.endpoints.keys() {
@@ -85,7 +86,8 @@ pub(crate) fn collect(
 }
 
 fn claims(snapshot: &Snapshot) -> HashMap<EndpointKey, Claimed> {
-    let (table, mut claims) = (snapshot.reservations.load(), HashMap::<EndpointKey, Claimed>::new());
+    let table = snapshot.reservations.load();
+    let mut claims = HashMap::<EndpointKey, Claimed>::new();
     for (host, owner) in table.hosts().filter(|(_, owner)| !owner.is_reserved) {
         let claimed = claims.entry(owner.endpoint.clone()).or_default();
         claimed.hosts.push(host.to_owned());
@@ -125,7 +127,8 @@ impl Exposure {
             self.url = addresses.urls(endpoint, Protocol::Http, hosts).url;
         }
         let port = port.map(|port| addresses.port(endpoint, port).unwrap_or_else(|| format!(":{port}")));
-        self.address = port.or_else(|| hosts.first().filter(|_| *has_tls_host).cloned());
+        let tls_host = if *has_tls_host { hosts.first() } else { None };
+        self.address = port.or_else(|| tls_host.cloned());
     }
 
     pub(crate) fn matches(&self, search: &Search) -> bool {

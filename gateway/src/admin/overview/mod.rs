@@ -274,7 +274,9 @@ mod tests {
 
     fn node(id: &str, status: Status, endpoints: &[(&str, u32, u32)]) -> NodeView {
         let at = |port: u16| format!("127.0.0.1:{port}");
-        let (proxy_addr, admin_addr, peer_addr) = (at(1), at(2), at(3));
+        let proxy_addr = at(1);
+        let admin_addr = at(2);
+        let peer_addr = at(3);
         let listed = |(name, upstreams, out): &(&str, u32, u32)| {
             let route: RouteId = name.parse().unwrap();
             (route, Listing { upstreams: *upstreams, out: *out, ..Listing::default() })

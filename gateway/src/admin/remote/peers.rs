@@ -42,5 +42,8 @@ pub(crate) async fn fetch<T: DeserializeOwned>(
     let path = target(path, query);
     let request = query::query(&state.links, &node.identity.id, &Method::GET, &path);
     let response = timeout(QUERY_TIMEOUT, request).await.ok()?.ok()?;
-    serde_json::from_slice(&response.body).ok().filter(|_| response.status.is_success())
+    if !response.status.is_success() {
+        return None;
+    }
+    serde_json::from_slice(&response.body).ok()
 }

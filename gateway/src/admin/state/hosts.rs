@@ -28,7 +28,8 @@ impl Hosts {
     /// Whether the request's host is allowed. A missing `Host` means HTTP/1.0, which browsers do not use.
     pub(crate) fn permit<B>(&self, request: &Request<B>) -> bool {
         let mut hosts = request.headers().get_all(header::HOST).into_iter();
-        let (host, more) = (hosts.next(), hosts.next());
+        let host = hosts.next();
+        let more = hosts.next();
         let target = request.uri().authority().map(|authority| authority.host().to_owned());
         let named = match host {
             None => None,

@@ -109,16 +109,24 @@ mod tests {
 
     #[test]
     fn rates_use_the_previous_sample_as_baseline() {
-        let (history, metrics, start) = (History::default(), Metrics::new(10), Instant::now());
+        let history = History::default();
+        let metrics = Metrics::new(10);
+        let start = Instant::now();
         let request = |status: u16| {
             let entry = metrics.endpoints.enter(&"shop".parse().unwrap());
             entry.done(status, Duration::from_millis(500), 0, 0);
         };
         let at = |seconds: u64| rates(&history, &metrics, start + Duration::from_secs(seconds));
-        (0..10).for_each(|_| request(200));
+        for _ in 0..10 {
+            request(200);
+        }
         assert_eq!(at(0).0["shop"], Rate::default(), "the first sample has no baseline");
-        (0..8).for_each(|_| request(200));
-        (0..2).for_each(|_| request(502));
+        for _ in 0..8 {
+            request(200);
+        }
+        for _ in 0..2 {
+            request(502);
+        }
         metrics.proxy.errors.with_label_values(&["service_refused"]).inc_by(2);
         let (endpoints, errors) = at(2);
         assert_eq!(endpoints["shop"], Rate { per_s: 5.0, failed_per_s: 1.0, in_flight: 0, busy: 2.5 });

@@ -20,7 +20,8 @@ pub(crate) fn now() -> u64 {
 
 /// Logs and returns a warning for each node whose clock differs from this one's.
 pub(crate) async fn warnings(state: &State) -> Vec<String> {
-    let (own, others) = (&state.table.local_id(), state.table.other_members());
+    let own = &state.table.local_id();
+    let others = state.table.other_members();
     let each = others.iter().map(|node| async move {
         let before = now();
         let theirs = peers::fetch(state, node, CLOCK_PATH, None).await?;

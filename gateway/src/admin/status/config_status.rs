@@ -62,7 +62,8 @@ pub(crate) fn digest(state: &State) -> String {
 /// This node alone.
 pub(crate) fn local(state: &State) -> ConfigStatus {
     let snapshot = state.snapshot.load();
-    let (overlay, closed) = (&snapshot.overlay, &snapshot.guards.tenants.closed);
+    let overlay = &snapshot.overlay;
+    let closed = &snapshot.guards.tenants.closed;
     let source = match &overlay.file().dynamic {
         dynamic if dynamic.store => "store",
         dynamic if dynamic.is_enabled() => "url",

@@ -41,9 +41,14 @@ fn parse(query: Option<&str>) -> Result<SimulatedRequest, String> {
     });
     let headers = headers.collect::<Result<_, &str>>()?;
     let mut request = SimulatedRequest::default();
-    (request.host, request.method, request.path, request.via) =
-        (value("host"), value("method"), value("path"), value("via"));
-    (request.tcp, request.client_ip, request.headers, request.claims) = (tcp, client_ip, headers, claims);
+    request.host = value("host");
+    request.method = value("method");
+    request.path = value("path");
+    request.via = value("via");
+    request.tcp = tcp;
+    request.client_ip = client_ip;
+    request.headers = headers;
+    request.claims = claims;
     request.destination = value("destination");
     Ok(request)
 }

@@ -12,6 +12,9 @@ pub(crate) fn digest(state: &State) -> Option<u64> {
     let guards = &state.snapshot.load().guards;
     let sets: BTreeSet<_> =
         guards.clients.key_sets().chain(guards.agents.key_sets()).map(|keys| keys.digest()).collect();
+    if sets.is_empty() {
+        return None;
+    }
     let hash = sets.iter().fold(Sha256::new(), Sha256::chain_update).finalize();
-    hash.first_chunk().filter(|_| !sets.is_empty()).map(|bytes| u64::from_be_bytes(*bytes) >> 16)
+    hash.first_chunk().map(|bytes| u64::from_be_bytes(*bytes) >> 16)
 }

@@ -22,7 +22,8 @@ pub(crate) fn metrics(state: &State, includes: fn(&str) -> bool) -> prometheus::
 }
 
 fn node(state: &State) {
-    let (metrics, now) = (&state.metrics.node, state.lifecycle.now());
+    let metrics = &state.metrics.node;
+    let now = state.lifecycle.now();
     for (phase, label) in [
         (Phase::Starting, "starting"),
         (Phase::Serving, "serving"),
@@ -36,7 +37,8 @@ fn node(state: &State) {
 }
 
 fn certificates(state: &State) {
-    let (metrics, of_proxy) = (&state.metrics.tls, state.proxy_certificates.update_metrics());
+    let metrics = &state.metrics.tls;
+    let of_proxy = state.proxy_certificates.update_metrics();
     for (port, server) in &state.certificates {
         // A port that has only ACME certificates has no default one.
         let mut periods = server.chain().map(|chain| tls::validity(&chain.cert)).unwrap_or_default();

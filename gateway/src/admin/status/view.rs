@@ -99,7 +99,8 @@ pub(crate) fn cluster_endpoints(nodes: &[NodeView]) -> Vec<EndpointRow> {
     let mut rows = BTreeMap::<_, EndpointRow>::new();
     for node in nodes.iter().filter(|node| node.status == Status::Active) {
         for (route, listed) in &node.endpoints {
-            let (endpoint, protocol) = (route.endpoint.to_string(), route.protocol_name());
+            let endpoint = route.endpoint.to_string();
+            let protocol = route.protocol_name();
             // The HTTP route sorts first, so its row exists.
             if listed.duplicates > 0
                 && let Some(http) = rows.get_mut(&(endpoint.clone(), "http"))
@@ -163,7 +164,8 @@ pub(crate) fn agents(state: &State) -> Vec<AgentRow> {
     let mut agents = BTreeMap::<_, BTreeMap<TargetId, TunnelRow>>::new();
     for upstream in state.registry.endpoints().into_values().flatten() {
         let tunnels = agents.entry((upstream.agent_id, upstream.key)).or_default();
-        let (addr, inflight) = (upstream.addr.to_string(), upstream.inflight);
+        let addr = upstream.addr.to_string();
+        let inflight = upstream.inflight;
         let rtt_ms = upstream.round_trip.map(ms);
         let row = TunnelRow { addr, listeners: 0, inflight, rtt_ms };
         let tunnel = tunnels.entry(upstream.tunnel).or_insert(row);
@@ -221,7 +223,9 @@ pub(crate) fn tunnels(state: &State) -> Vec<TunnelDetails> {
     let mut rows = BTreeMap::<_, TunnelDetails>::new();
     for target in state.tunnels.unrouted() {
         let Kind::Agent { addr, agent_id: agent, version, .. } = target.kind().clone() else { continue };
-        let (id, addr, inflight) = (target.id(), addr.to_string(), target.inflight());
+        let id = target.id();
+        let addr = addr.to_string();
+        let inflight = target.inflight();
         rows.insert(
             id,
             TunnelDetails {
@@ -288,7 +292,7 @@ pub(crate) fn ejected(registry: &Registry) -> Vec<EjectedRow> {
         if !upstream.down && upstream.ejection.is_none() {
             return None;
         }
-        let out = upstream.ejection.filter(|_| !upstream.down);
+        let out = if upstream.down { None } else { upstream.ejection };
         Some(EjectedRow {
             endpoint: upstream.route.to_string(),
             agent: upstream.agent_id,

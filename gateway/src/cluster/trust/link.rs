@@ -170,7 +170,8 @@ impl Waiting {
             oldest.cancel();
         }
         queue.last += 1;
-        let (number, evicted) = (queue.last, CancellationToken::new());
+        let number = queue.last;
+        let evicted = CancellationToken::new();
         queue.waiting.push_back((number, evicted.clone()));
         Slot { number, evicted, waiting: self.clone() }
     }
@@ -214,10 +215,11 @@ mod tests {
         let captured = tokio::spawn(async move {
             let (near, _) = tap.accept().await.unwrap();
             let far = TcpStream::connect(addr).await.unwrap();
-            let ((mut near_in, mut near_out), (mut far_in, mut far_out)) =
-                (near.into_split(), far.into_split());
+            let (mut near_in, mut near_out) = near.into_split();
+            let (mut far_in, mut far_out) = far.into_split();
             let back = tokio::spawn(async move { tokio::io::copy(&mut far_in, &mut near_out).await });
-            let (mut captured, mut some) = (Vec::<u8>::new(), [0; 4096]);
+            let mut captured = Vec::<u8>::new();
+            let mut some = [0; 4096];
             while let Ok(n @ 1..) = near_in.read(&mut some).await {
                 captured.extend(&some[..n]);
                 far_out.write_all(&some[..n]).await.unwrap();

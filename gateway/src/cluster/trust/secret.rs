@@ -75,10 +75,11 @@ mod tests {
 
     #[test]
     fn keys_depend_on_secret_purpose_and_salt() {
-        let (one, same) =
-            (ClusterKey::derive("a secret of the tests"), ClusterKey::derive("a secret of the tests\n"));
-        let (one, same, other) =
-            (one.unwrap(), same.unwrap(), ClusterKey::derive("b secret of the tests").unwrap());
+        let one = ClusterKey::derive("a secret of the tests");
+        let same = ClusterKey::derive("a secret of the tests\n");
+        let one = one.unwrap();
+        let same = same.unwrap();
+        let other = ClusterKey::derive("b secret of the tests").unwrap();
         assert_eq!(one.key("a", b"x"), same.key("a", b"x"));
         let keys = [one.key("a", b"x"), one.key("b", b"x"), one.key("a", b"y"), other.key("a", b"x")];
         for (i, key) in keys.iter().enumerate() {

@@ -52,7 +52,10 @@ fn bypass(proxy: &ProxyConfig, tenants: Option<&[&str]>, plugin: &PluginConfig) 
     let is_exposed = |name: &String| !is_routed(name) && !is_internal(name);
     // A target without a tenant is in the tenant of each request.
     let in_tenants = |target: &str, from: &str| {
-        let prefix = tenant_prefix(from).filter(|_| !target.contains('/'))?;
+        if target.contains('/') {
+            return None;
+        }
+        let prefix = tenant_prefix(from)?;
         let exposes = |id: &&str| matches_tenant(from, id) && is_exposed(&format!("{id}/{target}"));
         tenants.is_none_or(|ids| ids.iter().any(exposes)).then(|| format!("{prefix}*/{target}"))
     };
@@ -195,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_wildcard_exposes_the_targets_of_tenants() {
-        let (acme, dynamic) = ("upstream: {tenants: [{id: acme}]}", "dynamic: {store: true}");
+        let acme = "upstream: {tenants: [{id: acme}]}";
+        let dynamic = "dynamic: {store: true}";
         for (tenants, endpoints, internal, expected) in [
             ("", "['*']", "other", None),
             (acme, "['*']", "other", Some("*/a")),
@@ -231,7 +235,8 @@ mod tests {
 
     #[test]
     fn the_suggested_endpoints_keep_the_router_running() {
-        let (tenants, suggested) = ("proxy: {tenants: {acme: {}}}", r#"["*","*/a","a"]"#);
+        let tenants = "proxy: {tenants: {acme: {}}}";
+        let suggested = r#"["*","*/a","a"]"#;
         assert!(warning(tenants, "['*']").ends_with(suggested));
         assert_eq!(warning(tenants, suggested), "");
     }

@@ -6,7 +6,8 @@ use crate::config::{EndpointConfig, EndpointProtocol, ProxyConfig, RateLimitConf
 use piko_policy::PatternMap;
 
 pub(super) fn compare_all(before: &ProxyConfig, after: &ProxyConfig, found: &mut Vec<WeakenedGuard>) {
-    let (none, had_tokens) = (EndpointConfig::default(), before.requires_tokens());
+    let none = EndpointConfig::default();
+    let had_tokens = before.requires_tokens();
     let guarded = before.endpoints.iter().filter(|(_, entry)| entry.internal || entry.access.is_some());
     let guarded = PatternMap::new(guarded.map(|(pattern, entry)| (pattern.as_str(), entry)));
     let added = after.endpoints.keys().filter(|pattern| !before.endpoints.contains_key(*pattern));

@@ -10,7 +10,8 @@ use super::report::{REMOVED, Report, WeakenedGuard};
 use crate::config::{Config, EndpointConfig};
 
 pub(super) fn compare(before: &Config, after: &Config, found: &mut Vec<WeakenedGuard>) {
-    let (old, new) = (&before.proxy, &after.proxy);
+    let old = &before.proxy;
+    let new = &after.proxy;
     let mut report = Report::new(found, "proxy");
     let trusts_more = !includes(&old.trusted_proxies, &new.trusted_proxies);
     report.add_if(trusts_more, "trusted_proxies", "lets more clients choose their address");
@@ -19,7 +20,8 @@ pub(super) fn compare(before: &Config, after: &Config, found: &mut Vec<WeakenedG
     let opens_probes = after.admin.open_probes && !before.admin.open_probes && before.admin.auth.is_enabled();
     Report::new(found, "admin").add_if(opens_probes, "open_probes", "was enabled");
 
-    let (before_dynamic, dynamic) = (&before.dynamic, &after.dynamic);
+    let before_dynamic = &before.dynamic;
+    let dynamic = &after.dynamic;
     let mut report = Report::new(found, "dynamic");
     for pattern in before_dynamic.required.iter().filter(|pattern| !covers(&dynamic.required, pattern)) {
         report.add("required", format!("no longer includes {pattern}"));

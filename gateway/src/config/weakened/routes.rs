@@ -45,7 +45,8 @@ pub(super) fn compare(
             was_guarded.then_some("no longer goes to a guarded endpoint")
         }
     };
-    let (old, new) = (RouteIndex::new(before), RouteIndex::new(after));
+    let old = RouteIndex::new(before);
+    let new = RouteIndex::new(after);
     for path in old.paths().chain(new.paths()).collect::<BTreeSet<_>>() {
         let mut changes = BTreeSet::new();
         let parent = path.trim_end_matches('/');
@@ -55,6 +56,8 @@ pub(super) fn compare(
                 changes.extend(change(old.first(&sample, method), new.first(&sample, method)));
             }
         }
-        changes.into_iter().for_each(|change| report.add("routes", format!("changed: {path} {change}")));
+        for change in changes {
+            report.add("routes", format!("changed: {path} {change}"));
+        }
     }
 }

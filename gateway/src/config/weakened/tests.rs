@@ -70,7 +70,8 @@ fn wider_method_is_reported() {
     ] {
         assert_weakens(&methods(before), &methods(after), "proxy.endpoints.app.access.any_of[0]");
     }
-    let (split, joined) = ("{ips: [10.0.0.0/9]}, {ips: [10.128.0.0/9]}", "{ips: [10.0.0.0/8]}");
+    let split = "{ips: [10.0.0.0/9]}, {ips: [10.128.0.0/9]}";
+    let joined = "{ips: [10.0.0.0/8]}";
     assert_eq!(compare(&methods(split), &methods(joined)), []);
 }
 

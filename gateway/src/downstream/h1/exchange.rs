@@ -105,7 +105,8 @@ impl Http1 {
         self.stats = ExchangeStats::default();
         let state = self.state.get_mut();
         let response = std::mem::take(&mut state.response);
-        (state.half_closed, state.write_since) = (None, None);
+        state.half_closed = None;
+        state.write_since = None;
         if state.io.read.is_empty() {
             // An idle connection holds no buffer.
             state.io.read = BytesMut::new();
@@ -162,7 +163,8 @@ impl State {
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
         // The watch starts anew once a stalled upload moves.
         if !self.body.is_done() && !self.half_closed.as_ref().is_some_and(|watch| watch.has_seen_fin()) {
-            (self.half_closed, self.write_since) = (None, None);
+            self.half_closed = None;
+            self.write_since = None;
         }
         loop {
             match body::take(&mut self.body, &mut self.io.read) {
@@ -311,7 +313,8 @@ impl ClientExchange for Http1 {
 
     fn poll_close_write(&self, cx: &mut Context<'_>) -> Poll<()> {
         let state = &mut *self.state.lock();
-        (state.keep_alive, state.response.ended) = (false, true);
+        state.keep_alive = false;
+        state.response.ended = true;
         // An error means that the client has already disconnected.
         state.io.conn.poll_close_write(cx).map(drop)
     }

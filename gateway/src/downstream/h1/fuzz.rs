@@ -21,7 +21,9 @@ pub(crate) fn head(input: &[u8]) -> Option<(RequestHeader, usize)> {
 
 /// Decodes a complete chunked body, `step` bytes at a time. Returns the data and the remaining input.
 pub(crate) fn body(input: &[u8], step: usize) -> Option<(Vec<u8>, Vec<u8>)> {
-    let (mut body, mut read, mut data) = (Decoder::new(Framing::Open), BytesMut::new(), Vec::new());
+    let mut body = Decoder::new(Framing::Open);
+    let mut read = BytesMut::new();
+    let mut data = Vec::new();
     let mut chunks = input.chunks(step);
     while !body.is_done() {
         match take(&mut body, &mut read).ok()? {
@@ -30,6 +32,8 @@ pub(crate) fn body(input: &[u8], step: usize) -> Option<(Vec<u8>, Vec<u8>)> {
             None => read.extend_from_slice(chunks.next()?),
         }
     }
-    chunks.for_each(|chunk| read.extend_from_slice(chunk));
+    for chunk in chunks {
+        read.extend_from_slice(chunk);
+    }
     Some((data, read.to_vec()))
 }

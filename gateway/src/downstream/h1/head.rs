@@ -150,7 +150,7 @@ fn refused(failure: Failure, head: &[u8]) -> Box<RefusedHead> {
     let method = tokens.next().and_then(|token| Method::from_bytes(token).ok());
     // Pingora would reject CONNECT itself, with its own response.
     let method = method.filter(|method| *method != Method::CONNECT);
-    let target = tokens.next().filter(|_| method.is_some()).map(Bytes::copy_from_slice);
+    let target = if method.is_some() { tokens.next().map(Bytes::copy_from_slice) } else { None };
     let uri = target.and_then(|target| target::parse(target, &Method::GET).ok()).unwrap_or_default();
     let unknown = || Method::from_bytes(b"-").unwrap_or_default();
     let head = build(method.unwrap_or_else(unknown), uri, Version::HTTP_11, HeaderMap::new());
@@ -278,7 +278,8 @@ mod tests {
         for head in heads {
             let whole = take(head).map(|head| head.map(|head| format!("{head:?}")));
             for step in 1..head.len() {
-                let (mut reader, mut read) = (Reader::default(), BytesMut::new());
+                let mut reader = Reader::default();
+                let mut read = BytesMut::new();
                 let mut last = Ok(None);
                 for chunk in head.chunks(step) {
                     read.extend_from_slice(chunk);

@@ -123,7 +123,8 @@ impl ResponseWriter {
         }
         head.remove_header(&header::CONNECTION);
         self.head(head, if keep_alive { b"Connection: keep-alive\r\n" } else { b"Connection: close\r\n" });
-        (self.begun, self.ended) = (true, end);
+        self.begun = true;
+        self.ended = end;
         match self.framing {
             Framing::Length(left) if end && left > 0 => Err(short()),
             _ => Ok(keep_alive),
@@ -138,8 +139,10 @@ impl ResponseWriter {
     /// Writes one more byte of [`VERSION`] ahead of the next head. A closed socket answers it with a reset, and a
     /// half-closed one receives the same response as without it. A TCP proxy may need a second byte to notice.
     pub(super) fn poll_probe(&mut self, conn: &mut Conn, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let next = VERSION.as_bytes().get(usize::from(self.probed));
-        let Some(&byte) = next.filter(|_| !self.begun && self.is_flushed()) else {
+        if self.begun || !self.is_flushed() {
+            return Poll::Ready(Ok(()));
+        }
+        let Some(&byte) = VERSION.as_bytes().get(usize::from(self.probed)) else {
             return Poll::Ready(Ok(()));
         };
         let mut conn = Pin::new(conn);
@@ -327,7 +330,9 @@ mod tests {
     fn batches_chunks_up_to_copy_limit() {
         let room_after = |lengths: &[usize]| {
             let mut response = ResponseWriter::default();
-            lengths.iter().for_each(|length| response.queue_body(vec![0; *length].into(), false).unwrap());
+            for length in lengths {
+                response.queue_body(vec![0; *length].into(), false).unwrap();
+            }
             response.has_room()
         };
         assert!(room_after(&[1 << 10]) && room_after(&[1 << 10; 4]));
@@ -396,7 +401,8 @@ mod tests {
                 text.rsplit_once('|').unwrap().0.rsplit_once("ok/").map(|(_, end)| end.to_owned()),
             )
         };
-        let (te, announced) = (request("GET", Version::HTTP_11, "trailers"), [("trailer", "x-sum")]);
+        let te = request("GET", Version::HTTP_11, "trailers");
+        let announced = [("trailer", "x-sum")];
         assert_eq!(ends(&te, &[]), (false, Some("0/x-sum: 1".into())));
         assert_eq!(ends(&get(), &announced), (true, Some("0/x-sum: 1".into())));
         assert_eq!(ends(&get(), &[]), (false, Some("0".into())), "not requested");

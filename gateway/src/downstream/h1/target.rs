@@ -43,8 +43,10 @@ fn absolute(target: &Bytes, parts: &mut uri::Parts) -> Result<(), Failure> {
     let text = target.as_ref();
     let scheme = [Scheme::HTTP, Scheme::HTTPS].into_iter().find_map(|scheme| {
         let (name, rest) = text.split_at_checked(scheme.as_str().len())?;
-        let named = name.eq_ignore_ascii_case(scheme.as_str().as_bytes());
-        rest.strip_prefix(b"://").filter(|_| named).map(|rest| (scheme, rest))
+        if !name.eq_ignore_ascii_case(scheme.as_str().as_bytes()) {
+            return None;
+        }
+        Some((scheme, rest.strip_prefix(b"://")?))
     });
     let (scheme, rest) = scheme.ok_or(Failure::BadRequest)?;
     let path = rest.iter().position(|byte| matches!(byte, b'/' | b'?')).unwrap_or(rest.len());

@@ -134,7 +134,8 @@ impl ClientExchange for Http2 {
         }
         if needs_http1(&head) {
             streams.respond.send_reset(Reason::HTTP_1_1_REQUIRED);
-            (streams.ended, streams.http1_required) = (true, true);
+            streams.ended = true;
+            streams.http1_required = true;
             self.stats.set_response_head(head);
             return Ok(());
         }
@@ -169,9 +170,12 @@ impl ClientExchange for Http2 {
     /// Passes the queued chunk to h2 as the client's window allows.
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let streams = &mut *self.streams.lock();
-        let Some(response) = streams.response.as_mut().filter(|_| !streams.ended) else {
-            streams.pending.clear();
-            return Poll::Ready(Ok(()));
+        let response = match &mut streams.response {
+            Some(response) if !streams.ended => response,
+            _ => {
+                streams.pending.clear();
+                return Poll::Ready(Ok(()));
+            }
         };
         while !streams.pending.is_empty() {
             response.reserve_capacity(streams.pending.len());
@@ -200,7 +204,10 @@ impl ClientExchange for Http2 {
 
     fn send_end(&self, trailers: Option<HeaderMap>) -> Result<()> {
         let streams = &mut *self.streams.lock();
-        let Some(response) = streams.response.as_mut().filter(|_| !streams.ended) else { return Ok(()) };
+        if streams.ended {
+            return Ok(());
+        }
+        let Some(response) = &mut streams.response else { return Ok(()) };
         streams.ended = true;
         let sent = match trailers {
             Some(trailers) => response.send_trailers(trailers),

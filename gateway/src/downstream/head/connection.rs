@@ -67,7 +67,8 @@ mod tests {
         let with = |value: &'static str| {
             HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(value))])
         };
-        let (one, other) = (Connection::default(), Connection::default());
+        let one = Connection::default();
+        let other = Connection::default();
         one.observe(&with("Basic YTpi"));
         assert_eq!(one.name(), None);
         one.observe(&with("NTLM TlRM"));

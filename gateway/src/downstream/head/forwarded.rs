@@ -59,7 +59,9 @@ impl ClientInfo {
         if info.is_proxied && !info.trusted {
             let names: Vec<_> =
                 head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
-            names.iter().for_each(|name| drop(head.remove_header(name)));
+            for name in &names {
+                head.remove_header(name);
+            }
         }
         let proxy = exchange::proxy_of(head);
         info.address = match peer {
@@ -99,7 +101,12 @@ impl ClientInfo {
 
     /// Whether the client used TLS, to this node or to a trusted proxy.
     pub(crate) fn is_secure(&self, headers: &HeaderMap) -> bool {
-        is_forwarded_secure(headers).filter(|_| self.trusted).unwrap_or(self.scheme == "https")
+        if self.trusted
+            && let Some(is_secure) = is_forwarded_secure(headers)
+        {
+            return is_secure;
+        }
+        self.scheme == "https"
     }
 
     /// Adds the forwarding headers to an upstream request, which may already have some from a trusted proxy or plugin.
@@ -327,7 +334,9 @@ mod tests {
     fn only_trusted_proxy_sets_scheme() {
         let secure = |trusted: &[&str], proto: Option<&'static str>| {
             let mut head = RequestHeader::build("GET", b"/", None).unwrap();
-            proto.map(|proto| head.append_header(PROTO, proto).unwrap());
+            if let Some(proto) = proto {
+                head.append_header(PROTO, proto).unwrap();
+            }
             let peer = Some("10.0.0.9:5000".parse().unwrap());
             let client_info = ClientInfo::from_request(&mut head, peer, "http", &networks(trusted));
             client_info.is_secure(&head.headers)

@@ -185,9 +185,11 @@ fn body_framing(head: &RequestHeader) -> Result<Framing, Failure> {
         return Err(Failure::BadRequest);
     }
     let mut codings = head.headers.get_all(header::TRANSFER_ENCODING).into_iter();
-    let only = codings.next().filter(|_| codings.next().is_none());
-    let only = only.and_then(|coding| coding.to_str().ok()).map(str::trim);
-    match only {
+    let first = codings.next();
+    if codings.next().is_some() {
+        return Err(Failure::BadRequest);
+    }
+    match first.and_then(|coding| coding.to_str().ok()).map(str::trim) {
         Some(coding) if coding.eq_ignore_ascii_case("chunked") => Ok(Framing::Open),
         // The service would receive encoded bytes without the name of the coding.
         Some(_) => Err(Failure::TransferCoding),
@@ -210,9 +212,9 @@ fn upgrade(
     authority: Option<&uri::Authority>,
     destination: &mut Option<Box<DestinationAddr>>,
 ) -> Result<Option<Upgrade>, Failure> {
-    let get = head.method == Method::GET;
-    let Some(endpoint) = head.uri.path().strip_prefix(TCP_PATH).filter(|_| get) else {
-        return Ok(protocols.map(Upgrade::Service));
+    let endpoint = match head.uri.path().strip_prefix(TCP_PATH) {
+        Some(endpoint) if head.method == Method::GET => endpoint,
+        _ => return Ok(protocols.map(Upgrade::Service)),
     };
     let offers = |protocol| protocols.as_ref().is_some_and(|all| headers::has_token(all, protocol));
     let encoding = if offers(TCP_UPGRADE_TOKEN) {

@@ -28,12 +28,15 @@ impl Overlay {
         }
         let mut free_ports = MAX_PORTS.saturating_sub(table.ports().count());
         for same in claims.chunk_by(|a, b| a.address == b.address) {
-            let (first, last) = (same[0], same[same.len() - 1]);
+            let first = same[0];
+            let last = same[same.len() - 1];
             let holder = holder(first, &table);
             let is_contested = holder.is_some() || first.entry != last.entry;
-            for claim in same.iter().filter(|_| is_contested) {
-                let rival = if claim.entry == first.entry { &last.entry } else { &first.entry };
-                self.contest(claim, holder.as_ref().unwrap_or(rival));
+            if is_contested {
+                for claim in same {
+                    let rival = if claim.entry == first.entry { &last.entry } else { &first.entry };
+                    self.contest(claim, holder.as_ref().unwrap_or(rival));
+                }
             }
             let owner = if is_contested { &*CLOSED } else { &first.owner };
             match &first.address {

@@ -61,8 +61,10 @@ fn compile(
     let Some(document) = document.filter(|document| !document.records.is_empty()) else {
         return Ok(overlay);
     };
-    let (mut config, file) = (Config::clone(&scope.file), scope.file.address_claims()?);
-    let (mut tenants, mut endpoints) = (Vec::new(), Vec::new());
+    let mut config = Config::clone(&scope.file);
+    let file = scope.file.address_claims()?;
+    let mut tenants = Vec::new();
+    let mut endpoints = Vec::new();
     for (key, json) in document.entries() {
         if key.is_tenant() {
             let check = || check_tenant(key, json, &scope, &file);
@@ -113,7 +115,8 @@ fn cached<T>(
 
 impl Overlay {
     fn add_tenant(&mut self, key: &EntryKey, checked: &Checked<TenantEntry>, config: &mut Config) {
-        let (id, scope) = (key.name(), self.scope.clone());
+        let id = key.name();
+        let scope = self.scope.clone();
         let is_written = |part: &str| {
             serde_json::from_str::<Value>(&checked.json).is_ok_and(|json| json.get(part).is_some())
         };
@@ -137,11 +140,16 @@ impl Overlay {
             }
         };
         let Ok(tenant) = id.parse::<TenantId>() else { return };
-        config.proxy.tenants.extend(
-            clients.filter(|_| !scope.has_tenant("proxy", id)).map(|clients| (id.to_owned(), clients)),
-        );
-        self.agent_tenants
-            .extend(agents.filter(|_| !scope.has_tenant("upstream", id)).map(|auth| (tenant, auth)));
+        if let Some(clients) = clients
+            && !scope.has_tenant("proxy", id)
+        {
+            config.proxy.tenants.insert(id.to_owned(), clients);
+        }
+        if let Some(auth) = agents
+            && !scope.has_tenant("upstream", id)
+        {
+            self.agent_tenants.push((tenant, auth));
+        }
     }
 
     /// Runs the checks that depend on the entry's own tenant.
@@ -152,14 +160,16 @@ impl Overlay {
         config: &Config,
         claims: &mut Vec<&'c Claim>,
     ) {
-        let (name, id) = (key.name(), tenant_of(key.name().trim()));
+        let name = key.name();
+        let id = tenant_of(key.name().trim());
         let has_keys = || {
             id.and_then(|id| config.proxy.tenants.get(id)).is_some_and(|tenant| tenant.auth.is_enabled())
                 || self.file().proxy.requires_tokens()
                 || spans_tenants(name) && config.proxy.requires_tokens()
         };
         let mut error = match &checked.result {
-            Ok(entry) => entry.without_keys.as_ref().filter(|_| !has_keys()).cloned(),
+            Ok(Endpoint { without_keys: Some(invalid), .. }) if !has_keys() => Some(invalid.clone()),
+            Ok(_) => None,
             Err(invalid) => Some(invalid.clone()),
         };
         let tenant = id.and_then(|id| self.tenants.get(&EntryKey::tenant(id)));

@@ -54,7 +54,9 @@ impl FileDigest {
         let agents: BTreeMap<_, _> =
             upstream.tenants.iter().map(|tenant| (&tenant.id, &tenant.auth)).collect();
         let tenants = proxy.tenants.values().map(|tenant| &tenant.auth).chain(agents.values().copied());
-        let keys = [&proxy.auth, &upstream.auth].into_iter().chain(tenants).filter(|_| with_secrets);
+        let keys = [&proxy.auth, &upstream.auth].into_iter().chain(tenants);
+        let secrets =
+            if with_secrets { keys.map(|auth| auth.hmac_secret_key.expose()).collect() } else { Vec::new() };
         let plugins = file.plugins.iter();
         let plugins = plugins.map(|plugin| {
             json!([plugin.name, plugin.sha256, plugin.endpoints, plugin.on_error, plugin.config])
@@ -64,7 +66,7 @@ impl FileDigest {
             [proxy.auth, proxy.tenants, proxy.logins, upstream.auth, agents],
             [proxy.domains, proxy.trusted_proxies, proxy.anonymous_forward],
             [dynamic.required, dynamic.allowed_urls, dynamic.allowed_endpoints],
-            keys.map(|auth| auth.hmac_secret_key.expose()).collect::<Vec<_>>(),
+            secrets,
             plugins.collect::<Vec<_>>(),
         ]);
         // Only if set, so that most digests equal those of release 0.4.0.
@@ -81,9 +83,15 @@ impl FileDigest {
 fn prune(value: &mut serde_json::Value) {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
-        fields.values_mut().for_each(prune);
+        for field in fields.values_mut() {
+            prune(field);
+        }
     }
-    value.as_array_mut().into_iter().flatten().for_each(prune);
+    if let Some(items) = value.as_array_mut() {
+        for item in items {
+            prune(item);
+        }
+    }
 }
 
 fn path_of(method: &AuthMethodConfig) -> Option<&PathBuf> {
@@ -98,7 +106,9 @@ fn path_of(method: &AuthMethodConfig) -> Option<&PathBuf> {
 pub(super) fn of_document(document: &Document) -> Vec<u8> {
     let mut hash = Context::new(&SHA256);
     for (key, json) in document.entries() {
-        [key.as_str(), "\0", json, "\0"].iter().for_each(|part| hash.update(part.as_bytes()));
+        for part in [key.as_str(), "\0", json, "\0"] {
+            hash.update(part.as_bytes());
+        }
     }
     hash.finish().as_ref().to_vec()
 }

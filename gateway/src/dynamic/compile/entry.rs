@@ -55,8 +55,8 @@ pub(super) fn check_endpoint(
     let (claimed, result) = match checked {
         Ok((claimed, entry)) => (claimed, Ok(entry)),
         Err(invalid) => {
-            let (written, none) =
-                (serde_json::from_str::<Value>(json).unwrap_or_default(), EndpointConfig::default);
+            let written = serde_json::from_str::<Value>(json).unwrap_or_default();
+            let none = EndpointConfig::default;
             let hosts = scalars(&written["hosts"]).map(|host| EndpointConfig { hosts: vec![host], ..none() });
             let udp = scalars(&written["udp"]).any(|udp| udp == "true");
             let ports = scalars(&written["port"]).take(1).map(|port| EndpointConfig {
@@ -89,7 +89,9 @@ pub(super) fn check_tenant(
         };
         let normal = file.check_tenant(id, &domains)?;
         ProxyTenantConfig { domains, ..ProxyTenantConfig::default() }.validate(id.as_str())?;
-        normal.iter().try_for_each(|domain| scope.check_domain(id, domain))?;
+        for domain in &normal {
+            scope.check_domain(id, domain)?;
+        }
         Ok(normal)
     };
     let checked = tenant(key.name(), json, scope).and_then(|entry| {

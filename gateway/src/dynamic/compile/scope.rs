@@ -34,7 +34,8 @@ pub(super) struct Scope {
 impl Scope {
     pub(super) fn new(file: Arc<Config>) -> Scope {
         // A file without a source costs nothing.
-        let endpoints = file.proxy.endpoints.iter().filter(|_| file.dynamic.is_enabled());
+        let endpoints =
+            if file.dynamic.is_enabled() { file.proxy.endpoints.iter() } else { Default::default() };
         let names = endpoints.clone().map(|(name, _)| name.as_str());
         let plugins = file.plugins.iter().flat_map(|plugin| &plugin.endpoints).map(String::as_str);
         let internal = endpoints.filter(|(_, entry)| entry.internal).map(|(name, _)| name.as_str());
@@ -77,7 +78,9 @@ impl Scope {
         for (i, method) in entry.auth_methods().enumerate() {
             let Some(service) = &method.forward_auth else { continue };
             let key = |name| format!("access.any_of[{i}].forward_auth.{name}");
-            service.url.iter().try_for_each(|url| self.check_url(key("url"), url))?;
+            if let Some(url) = &service.url {
+                self.check_url(key("url"), url)?;
+            }
             if service.endpoint.as_ref().is_some_and(|endpoint| !matches(&self.allowed_endpoints, endpoint)) {
                 return Err(Invalid::new(key("endpoint"), NOT_ALLOWED));
             }

@@ -172,7 +172,10 @@ impl Overlay {
 
     /// Names the document as all nodes do. The revisions of a polled one are this node's own.
     pub(crate) fn revision(&self) -> Option<String> {
-        let document = self.document.as_ref().filter(|_| self.file().dynamic.is_enabled())?;
+        if !self.file().dynamic.is_enabled() {
+            return None;
+        }
+        let document = self.document.as_ref()?;
         Some(match self.file().dynamic.store {
             true => document.revision.to_string(),
             false => format!("{:012x}", digest::truncate(&digest::of_document(document))),

@@ -33,7 +33,8 @@ impl Overlay {
             return Vec::new();
         }
         let changed: Vec<_> = self.changed_keys(before).collect();
-        let (old, new) = (Side::new(before), Side::new(self));
+        let old = Side::new(before);
+        let new = Side::new(self);
         let is_served = |key: &&EntryKey| self.pattern_of(key).is_some_and(|pattern| new.serves(&pattern));
         let served: Vec<_> = changed.iter().copied().filter(is_served).collect();
         let mut found = weakened_guards(&old.excerpt(&served, &new), &new.excerpt(&served, &old));
@@ -144,7 +145,10 @@ impl<'o> Side<'o> {
         let patterns = PatternMap::new(first.into_iter());
         let names = self.overlay.entries().take_while(|_| !patterns.is_empty()).map(|(name, _)| name);
         let affected = names.filter(|name| !is_pattern(name)).filter_map(|name| {
-            let guard = patterns.matching(name).pop().filter(|_| self.serves(name))?;
+            let guard = patterns.matching(name).pop()?;
+            if !self.serves(name) {
+                return None;
+            }
             Some(finding(guard.key.clone(), name, format!("{}, which affects {name}", guard.change)))
         });
         affected.take(MAX_AFFECTED).collect()
@@ -152,7 +156,8 @@ impl<'o> Side<'o> {
 
     /// A configuration with only these entries, their tenants, and the targets of their routes on either side.
     fn excerpt(&self, keys: &[&EntryKey], other: &Side<'_>) -> Config {
-        let (overlay, mut config) = (self.overlay, Config::default());
+        let overlay = self.overlay;
+        let mut config = Config::default();
         config.proxy.auth = overlay.file().proxy.auth.clone();
         for key in keys {
             let name = key.name();

@@ -197,8 +197,11 @@ impl<R: Replica> Replicator<R> {
 
     /// Returns the pulls of all nodes that may have the store, including those that failed.
     pub(super) async fn pull_all(&self, nodes: Vec<NodeId>) -> Vec<Pull<R::Observed>> {
+        if !self.is_enabled {
+            return Vec::new();
+        }
         let mut pulls = Vec::new();
-        for batch in nodes.chunks(R::CONCURRENCY).filter(|_| self.is_enabled).collect::<Vec<_>>() {
+        for batch in nodes.chunks(R::CONCURRENCY) {
             let pending: Vec<_> = batch.iter().map(|node| self.pull(node)).collect();
             pulls.extend(join_all(pending).await.into_iter().flatten());
             self.local.commit().await;
@@ -207,7 +210,8 @@ impl<R: Replica> Replicator<R> {
     }
 
     async fn pull(&self, node: &NodeId) -> Option<Pull<R::Observed>> {
-        let (target, mut observed) = (target(R::PATH, &self.local.digest(node)), R::Observed::default());
+        let target = target(R::PATH, &self.local.digest(node));
+        let mut observed = R::Observed::default();
         let exchange = async {
             let response = self.peers.query(node, &Method::GET, &target).await?;
             match response.status {
@@ -239,7 +243,8 @@ impl<R: Replica> Replicator<R> {
         path: &str,
         argument: &str,
     ) -> Vec<(NodeId, Result<QueryResponse, String>)> {
-        let (target, active) = (&target(path, argument), &self.peers.active());
+        let target = &target(path, argument);
+        let active = &self.peers.active();
         let send = |node: NodeId| async move {
             let response = match self.is_enabled {
                 true if !active.contains(&node) => Err("the node is unreachable".to_owned()),

@@ -125,9 +125,12 @@ fn node<const C: bool>(network: &Arc<Network<C>>, index: usize, is_enabled: bool
 #[tokio::test]
 async fn periodic_pulls_converge_despite_failures_and_then_transfer_nothing() {
     for seed in 0..20 {
-        let (network, mut rng) = (network::<true>(12), StdRng::seed_from_u64(seed));
+        let network = network::<true>(12);
+        let mut rng = StdRng::seed_from_u64(seed);
         let nodes: Vec<_> = (0..12).map(|index| node(&network, index, true)).collect();
-        nodes.iter().for_each(|node| *node.rng.lock() = StdRng::from_rng(&mut rng));
+        for node in &nodes {
+            *node.rng.lock() = StdRng::from_rng(&mut rng);
+        }
         for _ in 0..12 {
             network.faults.lock().fill_with(|| rng.random_bool(0.3).then_some(Fault::Unreachable));
             for node in &nodes {

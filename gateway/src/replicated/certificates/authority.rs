@@ -127,7 +127,8 @@ impl Registrar {
         if let Ok(directory) = authority.directory().await {
             directory.check_account(&authority.config)?;
         }
-        let (contact, url) = (authority.contact(), &authority.config.directory);
+        let contact = authority.contact();
+        let url = &authority.config.directory;
         let new =
             NewAccount { contact: &[&contact], terms_of_service_agreed: true, only_return_existing: false };
         let builder = Account::builder_with_http(Box::new(transport.clone()));
@@ -146,7 +147,8 @@ impl Registrar {
         authority: &Authority,
         store: &Arc<Store>,
     ) -> Result<(), BoxError> {
-        let (mut changes, contact) = (self.0.lock().await, authority.contact());
+        let mut changes = self.0.lock().await;
+        let contact = authority.contact();
         if changes.contact == contact || store.get(ACCOUNT).is_none_or(|stored| stored.contact == contact) {
             return Ok(());
         }

@@ -28,7 +28,8 @@ pub(crate) struct Lookup {
 impl Lookup {
     pub(crate) fn of(&mut self, host: &str) -> Availability {
         let Lookup { scheduler, tls, paused } = self;
-        let (state, selection) = (&scheduler.cluster.local, scheduler.selection.load());
+        let state = &scheduler.cluster.local;
+        let selection = scheduler.selection.load();
         let wildcard = format!("*.{}", host.split_once('.').unwrap_or_default().1);
         let names = [host, &wildcard];
         if tls.has_file_for(host) || names.iter().any(|name| state.store.version(name) > now()) {

@@ -85,7 +85,9 @@ impl PausedDomains {
                 ends.entry(parent(name).to_owned()).or_default().push(end);
             }
         }
-        ends.values_mut().for_each(|ends| ends.sort_unstable_by(|a, b| b.cmp(a)));
+        for ends in ends.values_mut() {
+            ends.sort_unstable_by(|a, b| b.cmp(a));
+        }
         PausedDomains(ends)
     }
 

@@ -43,7 +43,8 @@ impl Directory {
         if config.profile.is_empty() || self.meta.profiles.contains_key(&config.profile) {
             return Ok(());
         }
-        let (profile, offered) = (&config.profile, Vec::from_iter(self.meta.profiles.keys()));
+        let profile = &config.profile;
+        let offered = Vec::from_iter(self.meta.profiles.keys());
         Err(format!(
             "proxy.acme.profile: the certificate authority has no profile {profile:?}; it offers {offered:?}"
         ))

@@ -85,7 +85,8 @@ impl Names {
         let policies = self.snapshot.load().policies.clone();
         let is_served = |endpoint: &EndpointKey| policies.policy(endpoint).is_reachable();
         let is_passthrough = |tls: &Option<TlsMode>| matches!(tls, Some(TlsMode::Passthrough));
-        let (mut found, mut crowded) = (self.own_hosts.clone(), Vec::new());
+        let mut found = self.own_hosts.clone();
+        let mut crowded = Vec::new();
         found.extend(
             reservations
                 .hosts()
@@ -128,7 +129,7 @@ impl Names {
 
 fn own_hosts(config: &ProxyConfig) -> Vec<String> {
     let callbacks = config.logins.values().filter_map(|login| Url::parse(login.callback.as_ref()?).ok());
-    let shared = Url::parse(&config.public_url).ok().filter(|_| !config.public_url.contains('*'));
+    let shared = if config.public_url.contains('*') { None } else { Url::parse(&config.public_url).ok() };
     let urls = callbacks.chain(shared).filter(|url| url.scheme() == "https");
     urls.filter_map(|url| url.domain().map(str::to_owned)).chain([config.agent_host.clone()]).collect()
 }
@@ -146,7 +147,8 @@ fn select(listed: &[String], found: &[String], has_wildcards: bool) -> Selection
     let is_wildcard = |name: &&String| name.starts_with("*.");
     let mut selection = Selection { wanted: listed.iter().cloned().collect(), skipped: BTreeMap::new() };
     for name in found.iter().filter(is_wildcard).chain(found.iter().filter(|name| !is_wildcard(name))) {
-        let (valid, lowercase) = (certificate_name(name), name.to_ascii_lowercase());
+        let valid = certificate_name(name);
+        let lowercase = name.to_ascii_lowercase();
         let parent = valid.as_ref().unwrap_or(&lowercase).split_once('.').map(|(_, parent)| parent);
         if name.is_empty() || parent.is_some_and(|parent| selection.wanted.contains(&format!("*.{parent}"))) {
             continue;
@@ -173,7 +175,8 @@ mod tests {
     fn a_wildcard_needs_dns_and_covers_one_label() {
         let found =
             ["", "App.example.com", "*.example.com", "a.b.example.com", "a_b.example.com"].map(str::to_owned);
-        let (with, without) = (select(&[], &found, true), select(&[], &found, false));
+        let with = select(&[], &found, true);
+        let without = select(&[], &found, false);
         assert_eq!(Vec::from_iter(with.wanted), ["*.example.com", "a.b.example.com"]);
         assert!(with.skipped.is_empty());
         assert_eq!(Vec::from_iter(without.wanted), ["a.b.example.com", "app.example.com"]);

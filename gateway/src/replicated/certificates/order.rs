@@ -44,7 +44,8 @@ pub(super) struct Attempt<'a> {
 impl Attempt<'_> {
     /// Obtains a certificate with a new key. Returns `None` if it was stopped.
     pub(super) async fn run(&self) -> Option<Result<Record, OrderError>> {
-        let (orders, mut retries) = (&self.cluster.local.orders, 0..NONCE_RETRIES);
+        let orders = &self.cluster.local.orders;
+        let mut retries = 0..NONCE_RETRIES;
         let error = loop {
             match self.obtain().await {
                 Ok(record) => return record.map(Ok),
@@ -85,7 +86,8 @@ impl Attempt<'_> {
     /// Resumes the name's order, or creates one.
     async fn open(&self) -> Result<(Order, Pending), BoxError> {
         let AcmeState { store, orders, registrar, .. } = &*self.cluster.local;
-        let (config, version) = (&self.authority.config, store.version(self.name));
+        let config = &self.authority.config;
+        let version = store.version(self.name);
         let mut account = registrar.account(self.authority, store, &self.transport, None).await?;
         if let Some(pending) = orders.pending(self.name, version)
             && (pending.account.as_str(), &pending.profile) == (account.id(), &config.profile)
@@ -128,7 +130,8 @@ impl Attempt<'_> {
 
     /// Creates an order that names the certificate it replaces, which exempts it from rate limits (RFC 9773, section 5).
     async fn create(&self, account: &Account) -> Result<Order, Error> {
-        let (config, identifiers) = (&self.authority.config, [Identifier::Dns(self.name.to_owned())]);
+        let config = &self.authority.config;
+        let identifiers = [Identifier::Dns(self.name.to_owned())];
         let request = || match config.profile.as_str() {
             "" => NewOrder::new(&identifiers),
             profile => NewOrder::new(&identifiers).profile(profile),
@@ -153,7 +156,8 @@ impl Attempt<'_> {
 
     /// Proves control of the name, and removes a DNS record even if it is stopped.
     async fn validate(&self, order: &mut Order, preferred: AcmeChallenge) -> Result<(), BoxError> {
-        let (mut txt_value, mut editing) = (None, None);
+        let mut txt_value = None;
+        let mut editing = None;
         let validation = async {
             let challenge = self.choose(order, preferred).await?;
             if challenge == AcmeChallenge::Dns01 {
@@ -201,7 +205,8 @@ impl Attempt<'_> {
         let offered = authorization.challenge(kind);
         let mut offered = offered
             .ok_or_else(|| format!("the certificate authority does not offer {label}; {OTHER_CHALLENGES}"))?;
-        let (key_authorization, local) = (offered.key_authorization(), &self.cluster.local);
+        let key_authorization = offered.key_authorization();
+        let local = &self.cluster.local;
         if challenge == AcmeChallenge::Dns01 {
             let value = txt_value.insert(key_authorization.dns_value());
             dns_command::run(&self.authority.config.dns_command, "present", self.name, value).await?;

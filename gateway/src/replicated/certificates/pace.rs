@@ -31,7 +31,8 @@ impl Pace {
         if max_orders == 0 {
             return true;
         }
-        let (now, nodes) = (now_seconds * 1000, i64::try_from(nodes).unwrap_or(1));
+        let now = now_seconds * 1000;
+        let nodes = i64::try_from(nodes).unwrap_or(1);
         let cost = PERIOD * nodes / i64::from(max_orders);
         // The upper bounds only matter after the clock was set back.
         let sustained = self.sustained.clamp(now, now + PERIOD.max(cost));
@@ -52,9 +53,15 @@ mod tests {
 
     fn orders(max_orders: u32, nodes: usize, seconds: i64) -> usize {
         let mut pace = Pace::default();
-        let mut at =
-            |second| (0..50).filter(|_| pace.try_acquire(max_orders, nodes, 1_800_000_000 + second)).count();
-        (0..=seconds).map(&mut at).sum()
+        let mut granted = 0;
+        for second in 0..=seconds {
+            for _ in 0..50 {
+                if pace.try_acquire(max_orders, nodes, 1_800_000_000 + second) {
+                    granted += 1;
+                }
+            }
+        }
+        granted
     }
 
     #[test]

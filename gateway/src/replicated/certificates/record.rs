@@ -47,7 +47,8 @@ impl Record {
         chain: String,
         key: String,
     ) -> Result<Record, String> {
-        let (name, directory) = (name.to_owned(), directory.to_owned());
+        let name = name.to_owned();
+        let directory = directory.to_owned();
         let record = Record { name, directory, chain, key, ..Record::default() };
         let certified = record.certified_key()?;
         let leaf = certified.cert.first().and_then(|der| x509_parser::parse_x509_certificate(der).ok());
@@ -61,7 +62,8 @@ impl Record {
     }
 
     pub(super) fn account(directory: &str, credentials: String, version: i64) -> Record {
-        let (name, directory) = (ACCOUNT.to_owned(), directory.to_owned());
+        let name = ACCOUNT.to_owned();
+        let directory = directory.to_owned();
         Record { name, directory, version, key: credentials, ..Record::default() }
     }
 

@@ -52,7 +52,9 @@ impl RenewalInfo {
     /// Fetches the windows that are due.
     pub(super) async fn poll(&self, authority: &Authority, store: &Store, wanted: &BTreeSet<String>) {
         self.0.lock().retain(|name, _| wanted.contains(name));
-        let (start, mut base_url, mut paused_until) = (now(), None, None);
+        let start = now();
+        let mut base_url = None;
+        let mut paused_until = None;
         for record in wanted.iter().filter_map(|name| store.get(name)) {
             let is_due = self.read(&record, |entry| entry.poll_at <= start).unwrap_or(true);
             if !is_due || record.directory != authority.config.directory || record.version <= start {
@@ -89,28 +91,28 @@ async fn fetch(
         authority.get(&format!("{}/{id}", base_url.trim_end_matches('/'))).await.map_err(unavailable)?;
     let delay =
         retry_after(response.headers()).map(|delay| i64::try_from(delay.as_secs()).unwrap_or(i64::MAX));
-    let (status, delay) =
-        (response.status(), delay.map(|delay| delay.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)));
+    let status = response.status();
+    let delay = delay.map(|delay| delay.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL));
     if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS {
         return Err((status.to_string(), delay.unwrap_or(ERROR_PAUSE)));
     }
-    Ok((
-        parse_window(response.body()).filter(|_| status.is_success()),
-        now() + delay.unwrap_or(POLL_INTERVAL),
-    ))
+    let window = if status.is_success() { parse_window(response.body()) } else { None };
+    Ok((window, now() + delay.unwrap_or(POLL_INTERVAL)))
 }
 
 /// An empty window is invalid (RFC 9773, section 4.2).
 fn parse_window(body: &[u8]) -> Option<Range<i64>> {
     let info: Value = serde_json::from_slice(body).ok()?;
     let time = |key: &str| OffsetDateTime::parse(info["suggestedWindow"][key].as_str()?, &Rfc3339).ok();
-    let (start, end) = (time("start")?, time("end")?);
+    let start = time("start")?;
+    let end = time("end")?;
     (start < end).then(|| start.unix_timestamp()..end.unix_timestamp())
 }
 
 fn renew_at(record: &Record, renew_before: Duration, window: Option<Range<i64>>) -> i64 {
     // Authorities backdate certificates.
-    let (start, end) = (record.not_before.max(record.issued), record.version);
+    let start = record.not_before.max(record.issued);
+    let end = record.version;
     let lifetime = end.saturating_sub(start).max(0);
     let jitter = |max: i64| {
         let mut hasher = DefaultHasher::new();

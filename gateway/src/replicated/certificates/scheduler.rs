@@ -71,8 +71,10 @@ impl Scheduler {
     /// Applies the current settings. Failed orders are retried if the settings differ from those that they failed with,
     /// or after a reload, since their cause may have been fixed.
     pub(super) fn configured(&self, is_reload: bool) {
-        let (authority, now) = (self.authority.load(), now());
-        let (config, AcmeState { store, orders, .. }) = (&authority.config, &*self.cluster.local);
+        let authority = self.authority.load();
+        let now = now();
+        let config = &authority.config;
+        let AcmeState { store, orders, .. } = &*self.cluster.local;
         store.set_directory(&config.directory);
         self.select_names();
         let settings = (config.directory.clone(), hex::encode(Sha256::digest(authority.fingerprint())));
@@ -104,7 +106,9 @@ impl Scheduler {
         let revision = self.revision(name);
         orders.update(|saved| {
             saved.requested.insert(name.to_owned(), revision);
-            saved.failures.get_mut(name).into_iter().for_each(|failure| failure.skip_backoff(now()));
+            if let Some(failure) = saved.failures.get_mut(name) {
+                failure.skip_backoff(now());
+            }
             true
         });
         orders.save().await;
@@ -113,7 +117,8 @@ impl Scheduler {
 
     /// When the name is ordered next, in Unix seconds. A time in the past means as soon as the pace allows.
     pub(super) fn due_at(&self, name: &str, paused: &PausedDomains) -> i64 {
-        let (AcmeState { store, orders, .. }, authority) = (&*self.cluster.local, self.authority.load());
+        let AcmeState { store, orders, .. } = &*self.cluster.local;
+        let authority = self.authority.load();
         let due = match store.get(name).filter(|record| record.directory == authority.config.directory) {
             None => paused.until(name).unwrap_or_default(),
             Some(_) if self.is_requested(name) => 0,
@@ -180,14 +185,16 @@ impl Scheduler {
 
     async fn schedule(self: &Arc<Self>, running: &mut JoinSet<()>) {
         let mut due_since = HashMap::<String, Instant>::new();
-        let (local, AcmeState { store, orders, .. }) = (self.cluster.peers.local_id(), &*self.cluster.local);
+        let local = self.cluster.peers.local_id();
+        let AcmeState { store, orders, .. } = &*self.cluster.local;
         loop {
             if running.is_empty() {
                 sleep(TICK).await;
             } else {
                 let _ = timeout(TICK, running.join_next()).await;
             }
-            let (selection, paused) = (self.select_names(), self.paused_domains());
+            let selection = self.select_names();
+            let paused = self.paused_domains();
             let due: Vec<&String> =
                 selection.wanted.iter().filter(|name| self.is_due(name, &paused)).collect();
             due_since.retain(|name, _| due.binary_search(&name).is_ok());
@@ -202,9 +209,11 @@ impl Scheduler {
                 due.into_iter().map(|name| (class(name), names.tenant(name), name)).collect();
             orders.read(|saved| saved.turns.sort(&mut due));
             let survey = self.cluster.survey().await;
-            let (max_orders, paused) = (self.authority.load().config.max_orders, self.paused_domains());
-            let (nodes, has_tenants, mut over_budget) =
-                (survey.nodes.len() + 1, names.has_tenants(), HashSet::new());
+            let max_orders = self.authority.load().config.max_orders;
+            let paused = self.paused_domains();
+            let nodes = survey.nodes.len() + 1;
+            let has_tenants = names.has_tenants();
+            let mut over_budget = HashSet::new();
             for ((is_automatic, is_new, _), tenant, name) in due {
                 if survey.taken.contains(name) || !self.is_due(name, &paused) {
                     due_since.remove(name);
@@ -245,7 +254,8 @@ impl Scheduler {
     }
 
     async fn order(self: Arc<Self>, name: String) {
-        let (AcmeState { store, orders, .. }, attempts) = (&*self.cluster.local, self.attempts(&name));
+        let AcmeState { store, orders, .. } = &*self.cluster.local;
+        let attempts = self.attempts(&name);
         let version = store.version(&name);
         info!(%name, attempt = attempts + 1, "ordering a certificate");
         match self.obtain(&name, attempts).await {
@@ -257,7 +267,8 @@ impl Scheduler {
             }
             Some(Err(error)) => {
                 let failure = OrderFailure::new(version, attempts, &error, now());
-                let (error, retry_at) = (failure.error.clone(), failure.retry_at);
+                let error = failure.error.clone();
+                let retry_at = failure.retry_at;
                 orders.merge(name.clone(), failure);
                 warn!(%name, %error, retry_at = %rfc3339(retry_at), "cannot obtain a certificate");
                 self.results.with_label_values(&["failed"]).inc();
@@ -272,7 +283,8 @@ impl Scheduler {
 
     /// Orders a certificate and starts to serve it. Returns its expiry, or `None` if it was stopped.
     async fn obtain(&self, name: &str, attempts: usize) -> Option<Result<i64, OrderError>> {
-        let (AcmeState { store, orders, .. }, authority) = (&*self.cluster.local, self.authority.load_full());
+        let AcmeState { store, orders, .. } = &*self.cluster.local;
+        let authority = self.authority.load_full();
         let failed = |message: &str, transient| OrderError { message: message.to_owned(), transient };
         if !store.has_room(name) {
             return Some(Err(failed("this node holds the maximum number of certificates", None)));
@@ -281,7 +293,9 @@ impl Scheduler {
             true => AcmeChallenge::Dns01,
             false => authority.challenge_types[attempts % authority.challenge_types.len()],
         };
-        let (transport, cluster, stop) = (authority.transport(), &*self.cluster, &self.stop);
+        let transport = authority.transport();
+        let cluster = &*self.cluster;
+        let stop = &self.stop;
         let result =
             Attempt { name, challenge, authority: &authority, cluster, transport, stop }.run().await?;
         Some(result.and_then(|record| {

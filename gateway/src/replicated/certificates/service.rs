@@ -94,7 +94,10 @@ impl Certificates {
     pub(crate) fn apply(&self, config: &ProxyConfig, prepared: PreparedCertificates, tasks: &Tasks) {
         self.redirect.https_port.store(https_port(config, self.parts.proxy_port), Relaxed);
         self.needs_restart.store(prepared.needs_restart, Relaxed);
-        let Some(tls) = self.source.tls.as_ref().filter(|_| !prepared.needs_restart) else { return };
+        if prepared.needs_restart {
+            return;
+        }
+        let Some(tls) = &self.source.tls else { return };
         if let Some(files) = prepared.files {
             tls.replace_files(files);
         }
@@ -124,7 +127,8 @@ impl Certificates {
 
     /// Follows a change of the tenants' domains.
     pub(crate) fn set_names(&self, config: &ProxyConfig) {
-        let (Some(tls), Some(running)) = (&self.source.tls, self.acme.load_full()) else { return };
+        let Some(tls) = &self.source.tls else { return };
+        let Some(running) = self.acme.load_full() else { return };
         running.names.store(Arc::new(Names::new(
             config,
             &self.parts.reservations,
@@ -143,12 +147,14 @@ impl Certificates {
         tasks: &Tasks,
     ) {
         store.serve_on(Some(tls.clone()));
-        let (challenges, sealers) = (Arc::new(Challenges::new(tls.clone())), self.source.sealers.clone());
+        let challenges = Arc::new(Challenges::new(tls.clone()));
+        let sealers = self.source.sealers.clone();
         self.redirect.challenges.store(Some(challenges.clone()));
         let peers =
             Arc::new(LinkedPeers { table: self.parts.table.clone(), links: self.parts.links.clone() });
-        let (is_shared, store, registrar) =
-            (sealers.current.is_some(), Arc::new(store), Registrar::default());
+        let is_shared = sealers.current.is_some();
+        let store = Arc::new(store);
+        let registrar = Registrar::default();
         let state =
             AcmeState { store, challenges, orders, registrar, editing_dns: Default::default(), sealers };
         let scheduler = Arc::new(Scheduler {
@@ -197,7 +203,8 @@ impl Certificates {
 
     /// Requests a renewal, and returns the certificate's status. Returns `None` for a name that is not ordered.
     pub(crate) async fn renew(&self, name: &str) -> Option<CertificateStatus> {
-        let (acme, name) = (self.acme.load_full()?, certificate_name(name)?);
+        let acme = self.acme.load_full()?;
+        let name = certificate_name(name)?;
         // Before the order starts, so that the caller can tell its result from the current state.
         let current = status::of_acme(&acme).into_iter().find(|entry| entry.name == name)?;
         let is_accepted = acme.renew(&name).await;

@@ -64,8 +64,8 @@ impl CertificateSource {
         has_acme: bool,
     ) -> Result<PreparedCertificates, String> {
         let listed = config.certificates.iter().map(|files| (files.cert.clone(), files.key.clone()));
-        let (paths, wants_acme) =
-            (Vec::from_iter(self.default_files.clone().into_iter().chain(listed)), config.acme.is_enabled());
+        let paths = Vec::from_iter(self.default_files.clone().into_iter().chain(listed));
+        let wants_acme = config.acme.is_enabled();
         if self.tls.is_none() || (paths.is_empty() && !wants_acme) || (wants_acme && self.data_dir.is_none())
         {
             return Ok(PreparedCertificates { needs_restart: true, ..PreparedCertificates::default() });

@@ -51,7 +51,10 @@ pub(crate) struct CertificateStatus {
 
 impl CertificateStatus {
     fn new(name: String, source: Source, state: State, error: Option<String>) -> CertificateStatus {
-        let (expires_at, issued_at, renew_at, needed) = (None, None, None, None);
+        let expires_at = None;
+        let issued_at = None;
+        let renew_at = None;
+        let needed = None;
         CertificateStatus {
             name,
             source,
@@ -73,7 +76,8 @@ impl CertificateStatus {
 
 /// One entry for each name in a certificate file.
 pub(super) fn of_files(tls: &ServerTls) -> Vec<CertificateStatus> {
-    let (now, mut all) = (now(), Vec::new());
+    let now = now();
+    let mut all = Vec::new();
     for chain in tls.file_certificates() {
         let Some(Ok((_, leaf))) = chain.cert.first().map(|der| x509_parser::parse_x509_certificate(der))
         else {
@@ -106,8 +110,11 @@ pub(super) fn of_files(tls: &ServerTls) -> Vec<CertificateStatus> {
 
 /// One entry for each name that needs or has an ACME certificate.
 pub(super) fn of_acme(scheduler: &Scheduler) -> Vec<CertificateStatus> {
-    let (now, selection, store) = (now(), scheduler.selection.load_full(), &scheduler.cluster.local.store);
-    let (wanted, paused) = (&selection.wanted, scheduler.paused_domains());
+    let now = now();
+    let selection = scheduler.selection.load_full();
+    let store = &scheduler.cluster.local.store;
+    let wanted = &selection.wanted;
+    let paused = scheduler.paused_domains();
     let stored = store.records().into_iter().filter(|record| record.name != ACCOUNT && record.version > now);
     let names: BTreeSet<String> =
         stored.map(|record| record.name.clone()).chain(wanted.iter().cloned()).collect();
@@ -124,15 +131,15 @@ pub(super) fn of_acme(scheduler: &Scheduler) -> Vec<CertificateStatus> {
             (false, true) => State::Failed,
             (false, false) => State::Pending,
         };
-        let (is_wanted, failures) =
-            (wanted.contains(name), failure.as_ref().map_or(0, |failure| failure.attempts));
+        let is_wanted = wanted.contains(name);
+        let failures = failure.as_ref().map_or(0, |failure| failure.attempts);
         let error = failure.map(|failure| failure.error).or_else(|| store.save_error(name));
         let status = CertificateStatus {
             expires_at: expires,
             issued_at: record.as_ref().map(|record| record.issued.max(record.not_before)),
             failures,
-            waiting: scheduler.waiting(name, &paused).filter(|_| is_wanted),
-            needed: record.filter(|_| is_wanted).map(|record| record.not_before..record.version),
+            waiting: if is_wanted { scheduler.waiting(name, &paused) } else { None },
+            needed: if is_wanted { record.map(|record| record.not_before..record.version) } else { None },
             ..CertificateStatus::new(name.clone(), Source::Acme, state, error)
         };
         if is_wanted { status.due_at(scheduler.due_at(name, &paused)) } else { status }

@@ -62,14 +62,22 @@ impl State {
             None => self.certified.remove(name),
         };
         self.publish(name);
-        if let Some(suffix) = name.strip_prefix('*').filter(|_| self.tls.is_some()) {
-            self.certified.keys().filter(|name| name.ends_with(suffix)).for_each(|name| self.publish(name));
+        if let Some(suffix) = name.strip_prefix('*')
+            && self.tls.is_some()
+        {
+            for covered in self.certified.keys().filter(|name| name.ends_with(suffix)) {
+                self.publish(covered);
+            }
         }
     }
 
     fn publish(&self, name: &str) {
         let Some(tls) = &self.tls else { return };
-        tls.set_managed(name, self.certified.get(name).filter(|_| !self.yields_to_wildcard(name)).cloned());
+        let certified = match self.certified.get(name) {
+            Some(certified) if !self.yields_to_wildcard(name) => Some(certified.clone()),
+            _ => None,
+        };
+        tls.set_managed(name, certified);
     }
 
     /// Whether a certificate is from another authority, and a wildcard of the configured one covers its name. No order
@@ -105,17 +113,23 @@ impl Store {
     pub(super) fn set_directory(&self, directory: &str) {
         let mut state = self.state.lock();
         directory.clone_into(&mut state.directory);
-        state.certified.keys().for_each(|name| state.publish(name));
+        for name in state.certified.keys() {
+            state.publish(name);
+        }
     }
 
     /// Starts or stops serving the certificates.
     pub(super) fn serve_on(&self, tls: Option<ServerTls>) {
         let mut state = self.state.lock();
-        for name in state.certified.keys() {
-            state.tls.iter().for_each(|tls| tls.set_managed(name, None));
+        if let Some(previous) = &state.tls {
+            for name in state.certified.keys() {
+                previous.set_managed(name, None);
+            }
         }
         state.tls = tls;
-        state.certified.keys().for_each(|name| state.publish(name));
+        for name in state.certified.keys() {
+            state.publish(name);
+        }
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Arc<Record>> {
@@ -207,7 +221,8 @@ impl Store {
     }
 
     fn remove_obsolete(&self) {
-        let (now, mut removed) = (now(), Vec::<Arc<Record>>::new());
+        let now = now();
+        let mut removed = Vec::<Arc<Record>>::new();
         {
             let mut state = self.state.lock();
             removed.extend(state.records.values().filter(|r| is_obsolete(&r.name, r.version, now)).cloned());
@@ -232,7 +247,8 @@ impl Store {
     fn read(&self, file: &DataFile<Stored>) -> Result<Option<(Record, bool)>, String> {
         let stored = file.read().map_err(|error| error.to_string())?;
         let Some(Stored { encrypted, mut record }) = stored else { return Ok(None) };
-        let (path, mut is_current) = (file.path().display(), self.sealers.current.is_none());
+        let path = file.path().display();
+        let mut is_current = self.sealers.current.is_none();
         if encrypted {
             (record.key, is_current) = self.sealers.open(&record.name, &record.key).ok_or_else(|| {
                 format!(
@@ -321,11 +337,13 @@ mod tests {
 
     #[test]
     fn a_file_under_another_secret_is_kept_beside_its_replacement() {
-        let (root, old) = (tempfile::tempdir().unwrap(), record("ca", 2100));
+        let root = tempfile::tempdir().unwrap();
+        let old = record("ca", 2100);
         let file = open(&root).file(NAME);
         let kept = file.path().with_extension(format!("{}.old", old.version));
         file.write(&Stored { encrypted: true, record: old }).unwrap();
-        let (contents, store) = (fs::read(file.path()).unwrap(), open(&root));
+        let contents = fs::read(file.path()).unwrap();
+        let store = open(&root);
         assert_eq!(store.insert(record("ca", 2200)), Ok(true));
         store.save_blocking();
         assert_eq!(open(&root).version(NAME), record("ca", 2200).version);

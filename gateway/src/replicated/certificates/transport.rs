@@ -46,7 +46,8 @@ impl Transport {
             *self.last.lock() = Some(Transient::Unavailable(Duration::ZERO));
             Error::Other(format!("cannot reach the certificate authority: {error}").into())
         })?;
-        let (status, delay) = (response.status(), retry_after(response.headers()));
+        let status = response.status();
+        let delay = retry_after(response.headers());
         *self.last.lock() = match status {
             StatusCode::TOO_MANY_REQUESTS => Some(Transient::RateLimited(delay.unwrap_or(RATE_LIMIT_DELAY))),
             _ => status.is_server_error().then(|| Transient::Unavailable(delay.unwrap_or_default())),

@@ -51,7 +51,8 @@ mod tests {
 
     #[test]
     fn a_tenant_with_many_names_leaves_turns_and_orders_to_the_others() {
-        let (mut turns, tenant) = (Turns::default(), |name: &str| name[..1].parse().ok());
+        let mut turns = Turns::default();
+        let tenant = |name: &str| name[..1].parse().ok();
         let mut used = 0;
         while turns.has_share(&tenant("a"), (used, 300)) {
             turns.record(tenant("a"), 300);

@@ -237,9 +237,10 @@ impl ReservationRequest {
         endpoint: &EndpointKey,
         binder: Binder<'_>,
     ) -> Result<(), String> {
-        let Some(range) = table.range().filter(|_| endpoint.tenant.is_some() || table.has_tenants()) else {
+        let Some(range) = table.range() else { return Ok(()) };
+        if endpoint.tenant.is_none() && !table.has_tenants() {
             return Ok(());
-        };
+        }
         let check = |counts: &dyn Fn(PublicPort) -> bool, max: usize, limit: &str| {
             let used = || table.ports().filter(|(port, _)| counts(*port));
             let held =
@@ -320,8 +321,8 @@ impl ReservationRequest {
             let claim = table
                 .claim(&resource)
                 .filter(|claim| !claim.active && table.owner(&resource) == Some(&claim.endpoint))?;
-            let (is_own, held) =
-                (claim.endpoint.tenant == endpoint.tenant, holdings.of(&claim.endpoint.tenant));
+            let is_own = claim.endpoint.tenant == endpoint.tenant;
+            let held = holdings.of(&claim.endpoint.tenant);
             let gives_way = is_own || held == most && held > holdings.of(&endpoint.tenant) + 1;
             gives_way.then_some((is_own, Reverse(claim.since), number))
         });

@@ -81,7 +81,8 @@ impl SavedClaims {
     }
 
     async fn write(&self) -> Result<(), String> {
-        let (all, file) = (self.reservations.to_saved(), self.file.clone());
+        let all = self.reservations.to_saved();
+        let file = self.file.clone();
         spawn_blocking(move || file.overwrite(&all))
             .await
             .map_err(|e| e.to_string())?
@@ -91,7 +92,8 @@ impl SavedClaims {
 
 impl Reservations {
     pub(super) fn to_saved(&self) -> Vec<Saved> {
-        let (state, now) = (self.state.lock(), Instant::now());
+        let state = self.state.lock();
+        let now = Instant::now();
         let saved = |record, expires: Option<Instant>, node| Saved {
             record,
             remaining: expires.map_or(RESERVATION, |at| at - now).as_secs(),
@@ -109,7 +111,9 @@ impl Reservations {
 
     /// Reserves what an earlier process knew. The claims count as new, so they lose to any that were made meanwhile.
     pub(super) fn restore(&self, all: Vec<Saved>) {
-        let (state, since, now) = (&mut *self.state.lock(), unix_millis(), Instant::now());
+        let state = &mut *self.state.lock();
+        let since = unix_millis();
+        let now = Instant::now();
         for Saved { mut record, remaining, node } in all.into_iter().filter(|saved| saved.remaining > 0) {
             let expires = now + Duration::from_secs(remaining).min(RESERVATION);
             state.removed.extend(record.former.take().map(|name| (expires, [name].into())));
@@ -123,7 +127,8 @@ impl Reservations {
                     remote.claims.push(claim);
                 }
             } else if state.local.len() < MAX_CLAIMS {
-                let (key, made) = ((claim.endpoint.clone(), claim.resource.clone()), claim.since);
+                let key = (claim.endpoint.clone(), claim.resource.clone());
+                let made = claim.since;
                 let claim = Claim { since, ..claim };
                 state
                     .local

@@ -106,7 +106,9 @@ impl State {
             !goes
         };
         self.local.retain(|_, local| stays(&local.claim, local.made));
-        self.remote.values_mut().for_each(|remote| remote.claims.retain(|claim| stays(claim, claim.since)));
+        for remote in self.remote.values_mut() {
+            remote.claims.retain(|claim| stays(claim, claim.since));
+        }
         found
     }
 

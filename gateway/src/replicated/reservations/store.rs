@@ -118,7 +118,8 @@ impl Reservations {
             // Running nodes see the removal themselves, so they are not notified.
             self.mark_changed(&mut state);
         }
-        (state.configured, state.live) = (configured, Arc::default());
+        state.configured = configured;
+        state.live = Arc::default();
         self.rebuild(&mut state);
         self.losses.send_replace(());
     }
@@ -234,8 +235,11 @@ impl Reservations {
     /// The claims in effect, followed by those of this node's listeners that have lost a conflict.
     pub(crate) fn status(&self) -> Vec<Record> {
         self.refresh();
-        let (mut records, errors) = (self.table().records(), self.open_ports());
-        records.iter_mut().for_each(|record| record.set_error(&errors));
+        let mut records = self.table().records();
+        let errors = self.open_ports();
+        for record in &mut records {
+            record.set_error(&errors);
+        }
         let state = self.state.lock();
         let lost = state.local.values().filter(|local| local.lost).map(|local| &local.claim);
         records.extend(lost.map(|claim| {
@@ -289,8 +293,12 @@ impl Reservations {
             match (members.contains(id), remote.left) {
                 (true, Some(_)) => returned.push(id.clone()),
                 (false, None) => {
-                    remote.claims.iter_mut().for_each(|claim| claim.active = false);
-                    (remote.left, remote.version, stale) = (Some(now), 0, true);
+                    for claim in &mut remote.claims {
+                        claim.active = false;
+                    }
+                    remote.left = Some(now);
+                    remote.version = 0;
+                    stale = true;
                 }
                 _ => {}
             }
@@ -333,7 +341,8 @@ impl Reservations {
     }
 
     pub(super) fn rebuild(&self, state: &mut State) {
-        let (revocations, held) = (state.revocations.load_full(), state.local.len());
+        let revocations = state.revocations.load_full();
+        let held = state.local.len();
         state.revocations_digest = revocations.digest();
         let successions = state.successions.clone();
         state.release(|tenant, made| {
@@ -395,7 +404,8 @@ impl Lease {
 
     /// Whether the endpoint still has everything that `request` was granted.
     pub(crate) fn check(&self, request: &ReservationRequest) -> Result<(), Refusal> {
-        let (table, endpoint) = (self.claims.table(), &self.endpoint);
+        let table = self.claims.table();
+        let endpoint = &self.endpoint;
         request.check_tls_mode(&table, endpoint)?;
         let claimed = self.resources.iter().filter(|resource| table.owner(resource) != Some(endpoint));
         // A contested claim is kept, or the entry would get its requests.
@@ -417,7 +427,8 @@ impl Drop for Lease {
             let Some(local) = state.local.get_mut(&(self.endpoint.clone(), resource)) else { continue };
             local.listeners -= 1;
             if local.listeners == 0 {
-                (local.claim.active, local.expires) = (false, Some(Instant::now() + RESERVATION));
+                local.claim.active = false;
+                local.expires = Some(Instant::now() + RESERVATION);
                 state.stale = true;
                 self.claims.announce(&mut state);
             }

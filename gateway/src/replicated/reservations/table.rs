@@ -67,7 +67,9 @@ impl ReservationTable {
             .collect();
         let mut owners = Owners::new(&proxy.domains, &proxy.agent_host);
         for (id, tenant) in proxy.tenants() {
-            tenant.domains.iter().for_each(|domain| owners.add_domain(domain, Some(id.clone())));
+            for domain in &tenant.domains {
+                owners.add_domain(domain, Some(id.clone()));
+            }
         }
         let settings = Settings {
             range: proxy.ports.range(),
@@ -94,7 +96,8 @@ impl ReservationTable {
     /// Marks what `file` lacks as dynamic. Unlike the file, an entry does not win against another tenant's agent.
     pub(crate) fn set_file(&mut self, file: Arc<ReservationTable>, closed: EndpointKey) {
         let settings = Arc::make_mut(&mut self.settings);
-        (settings.file, settings.closed) = (Some(file), Some(closed));
+        settings.file = Some(file);
+        settings.closed = Some(closed);
     }
 
     /// Records that the configuration has a named tenant, which need not own anything.
@@ -149,8 +152,10 @@ impl ReservationTable {
         table.owners.former = Arc::new(former);
         for claim in claims {
             let improves = table.agents.get(&claim.resource).is_none_or(|held| claim.active && !held.active);
-            if let Some(closed) =
-                self.settings.closed.as_ref().filter(|_| improves && !claim.yields && self.contests(claim))
+            if let Some(closed) = &self.settings.closed
+                && improves
+                && !claim.yields
+                && self.contests(claim)
             {
                 table.configure(&claim.resource, closed);
                 table.insert(claim.clone());

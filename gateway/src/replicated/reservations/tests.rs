@@ -158,7 +158,8 @@ fn a_reload_displaces_an_agent() {
 #[test]
 fn automatic_ports_are_stable_and_reserved() {
     let proxy = config(json!({ "ports": { "range": "15000-15001" } }));
-    let (one, two) = (Reservations::new(&proxy), Reservations::new(&proxy));
+    let one = Reservations::new(&proxy);
+    let two = Reservations::new(&proxy);
     let first = acquire(&one, "db", port(0)).unwrap().port;
     assert_eq!(acquire(&two, "db", port(0)).unwrap().port, first);
     let second = acquire(&one, "cache", port(0)).unwrap();
@@ -210,7 +211,8 @@ fn a_host_is_reserved_once_its_listener_is_gone() {
 
 #[test]
 fn claims_of_a_dead_node_expire() {
-    let (one, two) = (Reservations::new(&ProxyConfig::default()), Reservations::new(&ProxyConfig::default()));
+    let one = Reservations::new(&ProxyConfig::default());
+    let two = Reservations::new(&ProxyConfig::default());
     let _held = acquire(&one, "acme/web", host("a.test")).unwrap();
     let (version, records) = one.export(None).unwrap();
     assert!(one.export(Some(version)).is_none());
@@ -238,8 +240,8 @@ fn hosts_of_a_tcp_listener_need_a_tls_mode() {
 #[test]
 fn a_lease_learns_of_an_older_claim_on_another_node() {
     let reservations = Reservations::new(&ProxyConfig::default());
-    let (lease, losses) =
-        (acquire(&reservations, "web", host("a.test")).unwrap(), reservations.subscribe_losses());
+    let lease = acquire(&reservations, "web", host("a.test")).unwrap();
+    let losses = reservations.subscribe_losses();
     assert!(lease.check(&host("a.test")).is_ok());
     let older = json!([{"host": "a.test", "endpoint": "shop", "since_ms": 1, "state": "active"}]);
     reservations.import("other".parse().unwrap(), 1, serde_json::from_value(older).unwrap());
@@ -279,8 +281,8 @@ fn a_wildcard_does_not_serve_what_another_tenant_has_just_held() {
     reservations.expire(&[], Instant::now() + RESERVATION);
     reservations.refresh();
     assert_eq!(owners(), ["globex/shop", "acme/all", "acme/all"]);
-    let (new, (version, records)) =
-        (Reservations::new(&ProxyConfig::default()), reservations.export(None).unwrap());
+    let new = Reservations::new(&ProxyConfig::default());
+    let (version, records) = reservations.export(None).unwrap();
     new.import("old".parse().unwrap(), version, records);
     assert_eq!(json!(new.status()), json!(reservations.status()));
 }
@@ -323,7 +325,9 @@ fn a_removed_host_stays_out_of_a_wildcard_on_a_node_that_starts_later() {
 fn a_tenant_reuses_its_reservations_and_leaves_ports_for_others() {
     let reservations = Reservations::new(&config(json!({ "ports": { "range": "15000-15011" } })));
     let start = |n: usize| acquire(&reservations, &format!("acme/dev-{n}"), port(0));
-    (0..30).for_each(|n| drop(start(n).unwrap()));
+    for n in 0..30 {
+        drop(start(n).unwrap());
+    }
     let held: Vec<_> = (30..50).map_while(|n| start(n).ok()).collect();
     assert_eq!(held.len(), 10);
     for number in 15000..=15011 {

@@ -130,7 +130,8 @@ impl Replicator<Revocations> {
         if !is_complete || self.local.save().await == Storage::Failed {
             return Err("this node could not store the revocations; see its log".into());
         }
-        let (own, mut warnings) = (serde_json::json!(self.peers.local_id()).to_string(), Vec::new());
+        let own = serde_json::json!(self.peers.local_id()).to_string();
+        let mut warnings = Vec::new();
         for (id, response) in self.announce(Revocations::PATH, &own).await {
             match response.map(|response| response.status) {
                 Ok(StatusCode::NO_CONTENT) => {}

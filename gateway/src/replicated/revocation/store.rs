@@ -113,7 +113,8 @@ impl Revocations {
     /// seconds.
     pub(crate) fn add(&self, entries: Vec<Revocation>) -> Added {
         let _update = self.update.lock();
-        let (before, now) = (self.current(), unix_time().as_secs());
+        let before = self.current();
+        let now = unix_time().as_secs();
         let mut list = RevocationList::clone(&before);
         let mut dropped = 0_usize;
         for entry in entries.into_iter().filter(|entry| entry.is_valid() && !entry.is_expired(now)) {
@@ -136,7 +137,8 @@ impl Revocations {
 
     pub(super) fn remove_expired(&self) {
         let _update = self.update.lock();
-        let (list, now) = (self.current(), unix_time().as_secs());
+        let list = self.current();
+        let now = unix_time().as_secs();
         if list.entries().any(|entry| entry.is_expired(now)) {
             let live = list.entries().filter(|entry| !entry.is_expired(now)).cloned();
             self.list.store(Arc::new(live.collect()));
@@ -209,7 +211,8 @@ mod tests {
         let root = tempfile::tempdir().expect("a temporary directory");
         let data_dir = DataDir::open(root.path()).expect("it is writable");
         let load = || Revocations::load(Some(&data_dir)).expect("the file is valid");
-        let (revocations, obstacle) = (load(), root.path().join("revocations.tmp"));
+        let revocations = load();
+        let obstacle = root.path().join("revocations.tmp");
         std::fs::create_dir(&obstacle).expect("it is writable");
         revocations.merge(vec![entry("a", None)]);
         assert_eq!(revocations.save().await, Storage::Failed);

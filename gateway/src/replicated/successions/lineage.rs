@@ -82,14 +82,14 @@ impl Lineages {
         }
         let earlier = latest([last.entry].into_iter().chain(last.earlier));
         // An entry that is put back belongs to the same owner.
-        match deleted_at.filter(|_| is_restored || !earlier.contains(&entry)) {
-            Some(deleted_at) => {
+        match deleted_at {
+            Some(deleted_at) if is_restored || !earlier.contains(&entry) => {
                 let known = self.shared.entry(id.clone()).or_default();
                 known.former =
                     latest(earlier.into_iter().chain(known.current.drain(..)).chain(known.former.drain(..)));
                 known.deleted_at = deleted_at;
             }
-            None => owner.earlier = earlier,
+            _ => owner.earlier = earlier,
         }
         let Some(known) = self.shared.get_mut(id).filter(|known| !known.current.contains(&entry)) else {
             return;
@@ -150,17 +150,17 @@ mod tests {
 
     /// A step such as `a1` gives node `a` entry 1, and `a-` deletes it. Returns the nodes that close the tenant.
     fn closed_after(steps: &str) -> String {
-        let (id, mut nodes) = (
-            "acme".parse().unwrap(),
-            BTreeMap::from(["a", "b", "c"].map(|name| (name, Lineages::default()))),
-        );
+        let id = "acme".parse().unwrap();
+        let mut nodes = BTreeMap::from(["a", "b", "c"].map(|name| (name, Lineages::default())));
         for (now, (name, entry)) in (1..).zip(steps.split(' ').map(|step| step.split_at(1))) {
             let node = nodes.get_mut(name).unwrap();
             node.delete(|_, _| entry == "-", now);
             if let Ok(entry) = entry.parse() {
                 node.enter(&id, entry, None, now);
                 let records = node.shared.clone();
-                nodes.values_mut().for_each(|node| node.merge(records.clone()));
+                for node in nodes.values_mut() {
+                    node.merge(records.clone());
+                }
             }
         }
         nodes.into_iter().filter(|(_, node)| !node.outdated().is_empty()).map(|(name, _)| name).collect()

@@ -66,7 +66,9 @@ impl Successions {
         let now = unix_millis();
         self.edit(|lineages| {
             lineages.delete(is_lost, now);
-            tenants.for_each(|(id, entry, revision)| lineages.enter(id, entry, revision, now));
+            for (id, entry, revision) in tenants {
+                lineages.enter(id, entry, revision, now);
+            }
         });
     }
 
@@ -146,10 +148,11 @@ impl Replica for Successions {
 
     fn expire(&self, active: &[NodeId]) -> Vec<NodeId> {
         let mut peers = self.peers.lock();
-        peers
-            .iter_mut()
-            .filter(|(id, _)| active.contains(id))
-            .for_each(|(_, peer)| peer.last_active = Instant::now());
+        for (id, peer) in peers.iter_mut() {
+            if active.contains(id) {
+                peer.last_active = Instant::now();
+            }
+        }
         for (id, _) in peers.extract_if(|_, peer| peer.last_active.elapsed() > PEER_RETENTION) {
             self.lineages.value.lock().held_by.remove(&id);
             self.learned.notify_one();

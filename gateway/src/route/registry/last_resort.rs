@@ -23,7 +23,8 @@ impl Registration {
 
     /// Whether the route has a healthy upstream, on any node, that is not a last resort.
     pub(crate) fn has_replacement(&self) -> bool {
-        let (local, remote) = (self.registry.lookup(self.route()), self.registry.table.remote(self.route()));
+        let local = self.registry.lookup(self.route());
+        let remote = self.registry.table.remote(self.route());
         let mut local = local.iter().flat_map(|all| all.iter());
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
         local.any(|other| other.priority < LAST_RESORT && CandidateState::of(other) == CandidateState::Good)

@@ -144,7 +144,8 @@ impl Registry {
                 upstream.successes.fetch_add(1, Relaxed);
                 upstream.health.lock().probe_passed(now);
                 self.set_status(upstream, UpstreamStatus::Healthy);
-                let (endpoint, agent) = (&upstream.route, upstream.target.kind().name());
+                let endpoint = &upstream.route;
+                let agent = upstream.target.kind().name();
                 info!(%endpoint, agent, "upstream recovered");
             }
             (Outcome::Bad(fault), true) => upstream.health.lock().probe_failed(fault, now, &self.rules()),
@@ -182,7 +183,8 @@ impl Registry {
         self.ejected.lock().push(Arc::downgrade(upstream));
         self.ejection_added.notify_one();
         self.ejections.with_label_values(&[fault.as_str()]).inc();
-        let (endpoint, agent) = (&upstream.route, upstream.target.kind().name());
+        let endpoint = &upstream.route;
+        let agent = upstream.target.kind().name();
         warn!(%endpoint, agent, reason = fault.as_str(), "upstream ejected");
         self.change(&upstream.route, |_| {});
     }
@@ -204,7 +206,8 @@ impl Registry {
     /// Whether a standby can take over from the upstream. The ejection limit then does not apply, or the last failing
     /// upstreams would keep all traffic from it.
     fn has_standby_for(&self, failing: &Upstream) -> bool {
-        let (local, remote) = (self.lookup(&failing.route), self.table.remote(&failing.route));
+        let local = self.lookup(&failing.route);
+        let remote = self.table.remote(&failing.route);
         let mut local = local.iter().flat_map(|all| all.iter());
         let mut remote = remote.iter().flat_map(|routes| routes.iter());
         local.any(|other| other.priority > failing.priority && other.status() == UpstreamStatus::Healthy)
@@ -266,7 +269,8 @@ impl Registry {
 
     /// Updates the tenant's count for an added or removed endpoint.
     fn update_tenant_count(&self, route: &RouteId, added: bool) {
-        let (all, tenant) = (&mut *self.tenant_counts.lock(), &route.endpoint.tenant);
+        let all = &mut *self.tenant_counts.lock();
+        let tenant = &route.endpoint.tenant;
         if added { all.add(tenant, 1) } else { all.remove(tenant, 1) }
     }
 
@@ -274,7 +278,8 @@ impl Registry {
         // Hold the lock throughout, so that the table sees changes in order.
         let mut endpoints = self.endpoints.write();
         let mut all = endpoints.get(route).map(|all| all.to_vec()).unwrap_or_default();
-        let (before, was_counted) = (all.len(), is_counted(&all));
+        let before = all.len();
+        let was_counted = is_counted(&all);
         edit(&mut all);
         if before == 0 && all.is_empty() {
             return; // a health update for an upstream that is already unregistered
@@ -344,7 +349,8 @@ impl Registration {
         if !self.upstream.set_down(!healthy) {
             return false;
         }
-        let (endpoint, agent) = (&self.upstream.route, self.upstream.target.kind().name());
+        let endpoint = &self.upstream.route;
+        let agent = self.upstream.target.kind().name();
         match healthy {
             true => info!(%endpoint, agent, "upstream recovered: health check passed"),
             false => {

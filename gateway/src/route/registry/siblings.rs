@@ -66,8 +66,8 @@ impl Registry {
 
     /// A checksum that changes when an agent joins or leaves the route, on any node. It takes no query.
     pub(crate) fn agents_checksum(&self, route: &RouteId) -> u32 {
-        let (local, remote) =
-            (self.lookup(route).unwrap_or_default(), self.table.remote(route).unwrap_or_default());
+        let local = self.lookup(route).unwrap_or_default();
+        let remote = self.table.remote(route).unwrap_or_default();
         let keys = local.iter().take(MAX_COMPARED).filter_map(|upstream| upstream.target.kind().agent_key());
         let listed = remote.iter().flat_map(|peer| peer.listed.agents().chain([peer.listed.upstreams]));
         keys.chain(listed).fold(local.len() as u32, u32::wrapping_add)

@@ -88,7 +88,8 @@ impl Registry {
     /// The names of the listeners' own guards, for each route on which every listener has one.
     pub(crate) fn listener_guards(&self) -> BTreeMap<String, BTreeSet<String>> {
         let all: Vec<_> = self.endpoints.read().values().flat_map(|all| all.iter().cloned()).collect();
-        let (mut guarded, mut open) = (BTreeMap::<&RouteId, BTreeSet<String>>::new(), BTreeSet::new());
+        let mut guarded = BTreeMap::<&RouteId, BTreeSet<String>>::new();
+        let mut open = BTreeSet::new();
         for upstream in &all {
             let mut guards: Vec<_> = upstream.policy.iter().flat_map(|policy| policy.guards()).collect();
             guards.extend(upstream.has_basic_auth().then_some("basic_auth"));

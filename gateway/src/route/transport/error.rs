@@ -26,7 +26,10 @@ pub(crate) enum StreamErrorKind {
 impl StreamError {
     pub(crate) fn kind(&self) -> StreamErrorKind {
         let error = &self.0;
-        match error.reason().filter(|_| error.is_remote()) {
+        if !error.is_remote() {
+            return StreamErrorKind::TunnelLost;
+        }
+        match error.reason() {
             // A graceful GOAWAY that excludes this stream.
             Some(Reason::NO_ERROR) if error.is_go_away() => StreamErrorKind::Refused,
             Some(reason) if error.is_reset() => match reason {

@@ -42,8 +42,9 @@ pub(in crate::upstream) async fn accept(
     };
     shared.metrics.upstream.handshake_resumed(is_relayed);
     let headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
-    let (upgrade, tasks, abort) =
-        (hyper::upgrade::on(&mut request), shared.tunnels.clone(), shared.abort.clone());
+    let upgrade = hyper::upgrade::on(&mut request);
+    let tasks = shared.tunnels.clone();
+    let abort = shared.abort.clone();
     let connection = async move {
         let Ok(upgraded) = upgrade.await else { return };
         let io = raw(upgraded, kind, &shared.options.tunnel).await;

@@ -87,8 +87,8 @@ impl TunnelRelay {
             reset.await;
             sleep(FLUSH_DELAY).await;
         };
-        let ((mut from_agent, mut to_agent), (mut from_owner, mut to_owner)) =
-            (split(agent), split(&mut self.stream));
+        let (mut from_agent, mut to_agent) = split(agent);
+        let (mut from_owner, mut to_owner) = split(&mut self.stream);
         let inbound = async {
             let _ = copy(&mut from_agent, &mut to_owner).await;
             // Unlike a reset, this delivers what is queued.
@@ -107,7 +107,8 @@ impl TunnelRelay {
 pub(crate) async fn serve_relayed(incoming: Incoming, tunnels: Arc<Tunnels>, snapshot: Current) {
     let Incoming { request, mut respond } = incoming;
     let Some(attempt) = read(request.headers()) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
-    let (decision, mut response) = (attempt.check(&tunnels, &snapshot), Response::new(()));
+    let decision = attempt.check(&tunnels, &snapshot);
+    let mut response = Response::new(());
     if let Err(error) = &decision {
         *response.status_mut() = rejection(*error).status;
     }

@@ -72,9 +72,13 @@ impl Checks<'_> {
 
     /// Runs the plugins' `on-listen` hooks, and returns whether one allowed the listener.
     async fn admit(&self, listen: &Listen) -> Result<bool, Refusal> {
-        let (endpoint, agent) = (&listen.endpoint, &self.tunnel.agent);
+        let endpoint = &listen.endpoint;
+        let agent = &self.tunnel.agent;
         let chain = self.shared.snapshot.load().plugins.current().filter(|chain| chain.has(Hook::Listen));
-        let Some(chain) = chain.filter(|_| agent.admitted.permits(endpoint)) else { return Ok(false) };
+        let Some(chain) = chain else { return Ok(false) };
+        if !agent.admitted.permits(endpoint) {
+            return Ok(false);
+        }
         let claims = agent.admitted.claims();
         match admit::on_listen(chain, agent, claims.as_deref(), listen).await {
             ListenOutcome::Unchecked => Ok(false),

@@ -20,7 +20,8 @@ pub(super) async fn serve(
     sender: &mut ControlSender,
     receiver: &mut ControlReceiver,
 ) -> SessionError {
-    let (tunnel, shared) = (listeners.tunnel, listeners.shared);
+    let tunnel = listeners.tunnel;
+    let shared = listeners.shared;
     let mut changes = tunnel.line().changes();
     let mut losses = shared.options.reservations.subscribe_losses();
     let mut cluster_size = shared.cluster_size.subscribe();

@@ -25,7 +25,8 @@ pub(super) async fn dry_run(
     sender: &mut ControlSender,
     receiver: &mut ControlReceiver,
 ) -> SessionError {
-    let (mut plan, mut replies) = (Plan::default(), vec![Message::DryRun]);
+    let mut plan = Plan::default();
+    let mut replies = vec![Message::DryRun];
     for _ in 0..=MAX_LISTENERS {
         for reply in &replies {
             if let Err(e) = sender.send(reply).await {

@@ -99,7 +99,9 @@ impl<'a> Listeners<'a> {
 
     /// Withdraws the listeners from routing, and frees their hosts and ports for a replacement.
     pub(super) fn suspend(&mut self) {
-        self.open.values().for_each(Registration::withdraw);
+        for registration in self.open.values() {
+            registration.withdraw();
+        }
         for claimed in self.claimed.values_mut() {
             claimed.request.previous_port = claimed.lease.take().and_then(|lease| lease.port);
         }
@@ -194,7 +196,8 @@ impl<'a> Listeners<'a> {
 
     fn admitted(&self) -> Vec<Admitted> {
         let describe = |(id, registration): (&u64, &Registration)| {
-            let (route, claimed) = (registration.route(), self.claimed.get(id));
+            let route = registration.route();
+            let claimed = self.claimed.get(id);
             let request = claimed.map(|claimed| claimed.request.clone()).unwrap_or_default();
             Admitted {
                 listen: Listen { endpoint: route.endpoint.clone(), protocol: route.protocol, request },
@@ -216,7 +219,9 @@ impl<'a> Listeners<'a> {
                 self.tunnel.set_listeners(self.open.len());
             }
             Message::BasicAuth { id } => {
-                self.open.get(&id).into_iter().for_each(Registration::set_basic_auth)
+                if let Some(registration) = self.open.get(&id) {
+                    registration.set_basic_auth();
+                }
             }
             Message::Leaving => self.handover.start(&mut self.open),
             Message::Health { id: Some(id), healthy: Some(healthy), .. } => {
@@ -226,7 +231,8 @@ impl<'a> Listeners<'a> {
                 }
             }
             Message::Features { retry_admission, details, ref host } => {
-                (self.retries_admission, self.reads_details) = (retry_admission, details);
+                self.retries_admission = retry_admission;
+                self.reads_details = details;
                 self.dialed_host =
                     host.as_deref().filter(|host| host.len() <= advertise::MAX_HOST).map(Box::from);
             }
@@ -246,8 +252,10 @@ impl<'a> Listeners<'a> {
 
     fn listen(&mut self, id: u64, accepted: Accepted) -> Result<Message, Refusal> {
         let Accepted { route, request, mut options, policy, plugin_allowed } = accepted;
-        let (endpoint, protocol, policy, priority) =
-            (route.endpoint.clone(), route.protocol, policy.as_deref(), options.priority);
+        let endpoint = route.endpoint.clone();
+        let protocol = route.protocol;
+        let policy = policy.as_deref();
+        let priority = options.priority;
         let lease = self.claim(&endpoint, &request, plugin_allowed).inspect_err(|_| {
             let mut details = Box::<ListenerDetails>::default();
             let token = self.tunnel.agent.admitted.claims();
@@ -258,7 +266,8 @@ impl<'a> Listeners<'a> {
                 needed.filter(|(_, name)| !request.needs_tls_mode && !name.starts_with('*'));
             self.details = (self.reads_details && details.needs_endpoint.is_some()).then_some(details);
         })?;
-        let (hosts, port) = (request.hosts.clone(), lease.as_ref().and_then(|lease| lease.port));
+        let hosts = request.hosts.clone();
+        let port = lease.as_ref().and_then(|lease| lease.port);
         options.claims = lease.as_ref().map(|lease| Arc::new(lease.claims()));
         if lease.is_some() || request.udp {
             self.claimed.insert(id, Claimed { request, lease, plugin_allowed });

@@ -87,7 +87,8 @@ impl Warnings {
                     let is_waiting = check.rounds <= LAST_COMPARISON || !check.hosts.is_empty();
                     if is_waiting { self.waiting.push(check) } else { self.watched.push(check) }
                 }
-                (self.round, self.ready) = (None, ready);
+                self.round = None;
+                self.ready = ready;
             } else if self.waiting.is_empty() && self.watched.is_empty() {
                 *self = Warnings::default();
                 return std::future::pending().await;
@@ -130,7 +131,8 @@ pub(super) fn address_warning(
 /// Returns the unfinished checks, and the warnings.
 async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Message>) {
     sleep(INTERVAL).await;
-    let (mut unfinished, mut warnings) = (Vec::new(), Vec::new());
+    let mut unfinished = Vec::new();
+    let mut warnings = Vec::new();
     let mut availability = availability(&shared);
     for mut check in checks {
         consume_budget().await;

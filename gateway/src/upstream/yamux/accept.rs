@@ -49,8 +49,10 @@ pub(in crate::upstream) async fn accept(
     let protocols = listener::admit(&endpoint, &served.protocols, &agent, &shared).await?;
 
     let (bridge, pipe) = Bridge::new(name, &shared.options.tunnel);
-    let (round_trip, in_flight) = (bridge.round_trip(), bridge.in_flight());
-    let (upgrade, port) = (hyper::upgrade::on(&mut request), shared.clone());
+    let round_trip = bridge.round_trip();
+    let in_flight = bridge.in_flight();
+    let upgrade = hyper::upgrade::on(&mut request);
+    let port = shared.clone();
     // It ends by itself when the other end of the pipe is dropped.
     let bridge = shared.tunnels.spawn(bridge.run(async move {
         let upgraded = upgrade.await.map_err(io::Error::other)?;

@@ -71,7 +71,8 @@ impl Listener {
             let options = ListenerOptions { priority, yamux, is_duplicate, ..ListenerOptions::default() };
             shared.registry.register(self.endpoint.by(protocol), self.target.clone(), options)
         };
-        let (has_http, had_http) = (protocols.contains(&Protocol::Http), self.http.is_some());
+        let has_http = protocols.contains(&Protocol::Http);
+        let had_http = self.http.is_some();
         // Add before removing, so that the endpoint stays online.
         if has_http && !had_http {
             self.http = Some(register(Protocol::Http, false));
@@ -99,7 +100,8 @@ impl Listener {
         if self.target.line().role() == Role::Leaving {
             self.target.line().advance(Role::Retired);
         }
-        (self.tcp, self.http) = (None, None);
+        self.tcp = None;
+        self.http = None;
     }
 
     pub(super) fn protocols(&self) -> Vec<Protocol> {
@@ -132,7 +134,8 @@ impl Listener {
         let now = served(&self.endpoint, shared);
         protocols.retain(|protocol| now.protocols.contains(protocol));
         self.register(&protocols, shared);
-        let (endpoint, protocols) = (&self.endpoint, self.protocols());
+        let endpoint = &self.endpoint;
+        let protocols = self.protocols();
         if protocols != before {
             let hint = now.hint(endpoint);
             warn!(%endpoint, agent.addr = %agent.addr, ?protocols, hint, "protocols of a Go agent changed");
@@ -158,7 +161,8 @@ pub(super) async fn admit(
         return Ok(protocols.to_vec());
     };
     let claims = agent.admitted.claims();
-    let (mut allowed, mut denial) = (Vec::new(), None);
+    let mut allowed = Vec::new();
+    let mut denial = None;
     for &protocol in protocols {
         let listen = Listen { endpoint: endpoint.clone(), protocol, request: ReservationRequest::default() };
         match on_listen(chain.clone(), agent, claims.as_deref(), &listen).await {

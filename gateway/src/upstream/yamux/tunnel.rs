@@ -94,7 +94,8 @@ async fn must_leave(line: &Line, shared: &Shared) {
 }
 
 fn log_connected(listener: &Listener, agent: &Agent, shared: &Shared) {
-    let (endpoint, protocols) = (&listener.endpoint, listener.protocols());
+    let endpoint = &listener.endpoint;
+    let protocols = listener.protocols();
     let hint = listener::served(endpoint, shared).hint(endpoint);
     info!(
         agent.addr = %agent.addr, agent.id, endpoints = %endpoint, transport = "yamux", ?protocols, hint,

@@ -88,14 +88,16 @@ pub(crate) async fn collect(query: Option<&str>, state: &State) -> AdminResponse
     let ((pages, missing), mut rows) = tokio::join!(peers::fetch_all(state, PATH, query), own);
     for Page { agents, next, .. } in pages {
         rows.has_more |= next.is_some();
-        agents.into_iter().for_each(|row| rows.add(query::key(&row.agent), row));
+        for row in agents {
+            rows.add(query::key(&row.agent), row);
+        }
     }
     json(&rows.into_page(missing))
 }
 
 fn local_rows(query: &AgentQuery, state: &State) -> Rows {
-    let (mut rows, node) =
-        (Rows { rows: BTreeMap::new(), limit: query.limit, has_more: false }, state.table.local_id());
+    let mut rows = Rows { rows: BTreeMap::new(), limit: query.limit, has_more: false };
+    let node = state.table.local_id();
     let mut by_tunnel = BTreeMap::<_, BTreeSet<String>>::new();
     for upstream in state.registry.endpoints().into_values().flatten() {
         by_tunnel.entry(upstream.tunnel).or_default().insert(upstream.route.endpoint.to_string());
@@ -106,8 +108,9 @@ fn local_rows(query: &AgentQuery, state: &State) -> Rows {
         let key = query::key(&agent);
         if query.after.as_ref().is_none_or(|after| key > *after) && query.matches(&agent, &names) {
             let usage = tunnel.usage();
-            let (connected_at, bytes_in, bytes_out) =
-                (usage.connected_at.clone(), usage.bytes_in, usage.bytes_out);
+            let connected_at = usage.connected_at.clone();
+            let bytes_in = usage.bytes_in;
+            let bytes_out = usage.bytes_out;
             let suspended = state.tunnels.is_suspended(&tunnel);
             let tunnels = vec![TunnelRow { node: node.clone(), id: id.into(), listeners, suspended, usage }];
             let row = AgentRow {
@@ -135,7 +138,8 @@ impl Rows {
             row.token_expires_at = row.token_expires_at.into_iter().chain(known.token_expires_at).min();
             // An agent's tunnels have the same listeners, unless one is starting, draining or suspended.
             if (known.endpoints.len(), known.more_endpoints) > (row.endpoints.len(), row.more_endpoints) {
-                (row.endpoints, row.more_endpoints) = (known.endpoints, known.more_endpoints);
+                row.endpoints = known.endpoints;
+                row.more_endpoints = known.more_endpoints;
             }
             row.tunnels.splice(..0, known.tunnels);
         }
@@ -147,7 +151,10 @@ impl Rows {
     }
 
     fn into_page(self, unresponsive: Vec<NodeId>) -> Page {
-        let next = self.rows.last_key_value().filter(|_| self.has_more).map(|(key, _)| query::cursor(key));
+        let next = match self.rows.last_key_value() {
+            Some((key, _)) if self.has_more => Some(query::cursor(key)),
+            _ => None,
+        };
         Page { agents: self.rows.into_values().collect(), next, unresponsive }
     }
 }

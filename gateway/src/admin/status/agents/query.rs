@@ -60,8 +60,8 @@ impl AgentQuery {
     }
 
     pub(super) fn matches(&self, agent: &AgentIdentity, endpoints: &BTreeSet<String>) -> bool {
-        let (fields, labels) =
-            ([&agent.info.name, &agent.tenant, &agent.subject, &agent.version], &agent.info.labels);
+        let fields = [&agent.info.name, &agent.tenant, &agent.subject, &agent.version];
+        let labels = &agent.info.labels;
         let has_label = |label: &String| match label.split_once('=') {
             Some((key, value)) => labels.get(key).is_some_and(|own| own == value),
             None => labels.contains_key(label),
