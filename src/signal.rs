@@ -71,8 +71,10 @@ impl Shutdown {
 
     /// Like [`Shutdown::or_hangup`], but every other SIGHUP is a reload request. Those during a reload count as one.
     pub(crate) fn with_reloads(self) -> (Shutdown, Arc<Notify>) {
-        let (first, requests) = (self.first.clone(), Arc::new(Notify::new()));
-        let (at_terminal, notify) = (!outlives_terminal() && has_terminal(), requests.clone());
+        let first = self.first.clone();
+        let requests = Arc::new(Notify::new());
+        let at_terminal = !outlives_terminal() && has_terminal();
+        let notify = requests.clone();
         if let Ok(mut hangup) = hangup() {
             tokio::spawn(async move {
                 while hangup.recv().await.is_some() {
@@ -105,8 +107,10 @@ fn outlives_terminal() -> bool {
 /// Starts listening for SIGTERM and SIGINT.
 pub(crate) fn shutdown() -> Shutdown {
     let tokens = Shutdown { first: CancellationToken::new(), second: CancellationToken::new() };
-    let (first, second) = (tokens.first.clone(), tokens.second.clone());
-    let (term, int) = (terminate(), interrupt());
+    let first = tokens.first.clone();
+    let second = tokens.second.clone();
+    let term = terminate();
+    let int = interrupt();
     // Detached: runs for the lifetime of the process.
     tokio::spawn(async move {
         let (Ok(mut term), Ok(mut int)) = (term, int) else {

@@ -74,9 +74,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let mut rows: Vec<_> = page["agents"].as_array().into_iter().flatten().map(row).collect();
     for column in ["tenant", "subject", "labels", "expires"] {
         if rows.iter().all(|row| row[column].is_null() || row[column] == json!({})) {
-            rows.iter_mut()
-                .filter_map(Value::as_object_mut)
-                .for_each(|row| row.retain(|name, _| name != column));
+            for row in rows.iter_mut().filter_map(Value::as_object_mut) {
+                row.retain(|name, _| name != column);
+            }
         }
     }
     let shown = match args.json {
@@ -102,7 +102,8 @@ async fn fetch(
     mut after: Option<String>,
     all: bool,
 ) -> anyhow::Result<Value> {
-    let (mut agents, mut missing) = (Vec::new(), Vec::new());
+    let mut agents = Vec::new();
+    let mut missing = Vec::new();
     loop {
         let query: Vec<_> =
             query.iter().copied().chain(after.as_deref().map(|cursor| ("after", cursor))).collect();

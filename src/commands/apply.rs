@@ -72,7 +72,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (changes, nodes) = (list(&response["changes"]), list(&response["nodes"]));
+    let changes = list(&response["changes"]);
+    let nodes = list(&response["nodes"]);
     let mut lines = Vec::new();
     for change in &changes {
         lines.push(format!("{} {}", text(&change["entry"]), text(&change["action"])));
@@ -134,7 +135,8 @@ fn mark_export(text: String) -> String {
 /// are no export.
 fn read_all(files: &[String]) -> anyhow::Result<(Value, Vec<Value>)> {
     let mut tenants = Vec::new();
-    let (fragment, mut document) = (Fragment::<Config>::default(), Value::Null);
+    let fragment = Fragment::<Config>::default();
+    let mut document = Value::Null;
     for file in files {
         let part = fragment.parse(read(file)?.as_bytes());
         if let Some(part) = part.as_ref().ok().filter(|part| part.get("revocations").is_none()) {

@@ -122,7 +122,8 @@ async fn routable(url: &str, proxy: SocketAddr, service: SocketAddr) -> anyhow::
         let endpoints = vec![format!("{endpoint}/{service}")];
         let mut config = AgentConfig { endpoints, ..AgentConfig::default() };
         config.connect.url = url.to_owned();
-        let (stop, (connected, mut listening)) = (CancellationToken::new(), watch::channel(None));
+        let stop = CancellationToken::new();
+        let (connected, mut listening) = watch::channel(None);
         let on_event = move |event: Event| {
             if matches!(event, Event::Connected { .. }) {
                 let _ = connected.send_replace(Some(Instant::now()));

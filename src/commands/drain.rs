@@ -65,7 +65,8 @@ fn id(now: &Value) -> &str {
 }
 
 fn summary(now: &Value, remaining: u64) -> String {
-    let (id, requests) = (id(now), &now["requests"]);
+    let id = id(now);
+    let requests = &now["requests"];
     match remaining {
         0 => format!("{id} is drained: no agents remain, {requests} client requests are in flight\n"),
         remaining => format!(

@@ -170,7 +170,8 @@ fn render(request: &str, explained: &Value) -> String {
         );
     }
     for limit in list("limits") {
-        let (at, max) = (as_text(&limit["at"]), &limit["most"]);
+        let at = as_text(&limit["at"]);
+        let max = &limit["most"];
         line(
             "limit",
             format!("{} of {max} in flight at the {at}, {} waiting", limit["at_work"], limit["waiting"]),

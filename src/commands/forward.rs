@@ -65,7 +65,8 @@ pub(crate) enum Command {
 }
 
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (mut destination, mut proxy) = (None, None);
+    let mut destination = None;
+    let mut proxy = None;
     let (flags, port) = match command {
         Command::Proxy { addr, endpoint, flags } => {
             proxy = Some(ProxyPortConfig::new(addr, endpoint));
@@ -87,18 +88,20 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
             // A placeholder that is never bound, so that the endpoint name can be validated.
             port.addr = "0".into();
         }
-        let (PortConfig { addr, endpoint_id, udp }, is_port) =
-            (&port, |text: &str| text.parse::<u16>().is_ok());
+        let PortConfig { addr, endpoint_id, udp } = &port;
+        let is_port = |text: &str| text.parse::<u16>().is_ok();
         if is_port(endpoint_id) && !is_port(addr) && !addr.contains(':') {
             let protocol = if *udp { "udp" } else { "tcp" };
             let message = format!("the port comes first: piko forward {protocol} {endpoint_id} {addr}");
             return Err(BadConfig(message).into());
         }
-        (config.ports, config.proxies) = (vec![port], Vec::new());
+        config.ports = vec![port];
+        config.proxies = Vec::new();
         config.destinations = destination.into_iter().enumerate().collect();
     }
     if let Some(proxy) = proxy {
-        (config.ports, config.proxies) = (Vec::new(), vec![proxy]);
+        config.ports = Vec::new();
+        config.proxies = vec![proxy];
     }
     config.validate().map_err(ConfigError::Invalid)?;
     process::init(&config.log, &flags, &config);
@@ -120,8 +123,8 @@ async fn serve(config: ForwardConfig) -> anyhow::Result<ExitCode> {
     for (addr, proxy) in forwarder.proxies().into_iter().zip(&config.proxies) {
         info!(port.addr = %addr, endpoint = proxy.endpoint_id, "proxying");
         if process::on_terminal() {
-            let (endpoint, url) =
-                (proxy.endpoint_id.as_deref().unwrap_or("any endpoint"), config.connect().shown_url());
+            let endpoint = proxy.endpoint_id.as_deref().unwrap_or("any endpoint");
+            let url = config.connect().shown_url();
             let _ = writeln!(std::io::stderr(), "  {addr} (SOCKS5, HTTP) → {endpoint} via {url}");
         }
     }

@@ -57,18 +57,23 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             report.add_token_command(&translation.yaml);
         }
         if let Some(snippet) = &translation.node_yaml {
-            let redacted = translation.redacted_node_yaml.as_ref().filter(|_| args.node_out.is_none());
+            let redacted =
+                if args.node_out.is_none() { translation.redacted_node_yaml.as_ref() } else { None };
             report.add(
                 "withheld",
                 redacted.map(|_| "header values that look like credentials; use --node-out"),
             );
             report.add_node_snippet(redacted.unwrap_or(snippet), args.node_out.as_deref())?;
         }
-        // A leftover snippet would block the next attempt.
-        let snippet_file = args.node_out.as_ref().filter(|_| translation.node_yaml.is_some());
-        return report
-            .finish(&translation.yaml, out)
-            .inspect_err(|_| drop(snippet_file.map(std::fs::remove_file)));
+        let finished = report.finish(&translation.yaml, out);
+        if finished.is_err()
+            && translation.node_yaml.is_some()
+            && let Some(snippet_file) = &args.node_out
+        {
+            // A leftover snippet would block the next attempt.
+            let _ = std::fs::remove_file(snippet_file);
+        }
+        return finished;
     }
     match args.kind.unwrap_or_else(|| Kind::of(path)).supported(path)? {
         Kind::Server => {

@@ -137,7 +137,8 @@ pub(crate) fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => {
             // Flush the log so that earlier lines appear before the error.
             drop(crate::log::Flush);
-            let (mut stderr, message) = (std::io::stderr(), support::process::error_chain(&error));
+            let mut stderr = std::io::stderr();
+            let message = support::process::error_chain(&error);
             let _ = writeln!(stderr, "error: {message}{}", permission_hint(&error, is_service()));
             ExitCode::from(exit_code(&error))
         }

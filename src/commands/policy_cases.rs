@@ -98,7 +98,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     let document = document::compile(&config, args.document.as_deref())?;
     let simulator =
         Simulator::with_document(&document).map_err(|e| BadConfig(format!("{}: {}", e.key, e.message)))?;
-    let (mut out, mut failed) = (Printer, 0);
+    let mut out = Printer;
+    let mut failed = 0;
     for (at, case) in file.cases.iter().enumerate() {
         let verdict = case.run(&simulator).map_err(|e| invalid(&format!("cases[{at}]: {e}")))?;
         let mismatches = case.expect.compare(&verdict);
@@ -108,7 +109,9 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
             failed += 1;
             let steps =
                 verdict.steps.iter().map(|step| format!("{}: {} ({})", step.rule, step.result, step.detail));
-            mismatches.into_iter().chain(steps).try_for_each(|line| writeln!(out, "       {line}"))?;
+            for line in mismatches.into_iter().chain(steps) {
+                writeln!(out, "       {line}")?;
+            }
         }
     }
     writeln!(out, "{} of {} as expected", file.cases.len() - failed, file.cases.len())?;
@@ -118,7 +121,8 @@ pub(crate) fn run(args: &Args) -> anyhow::Result<ExitCode> {
 impl Case {
     fn run(&self, simulator: &Simulator) -> Result<Verdict, String> {
         let (method, target) = self.request.split_once(' ').unwrap_or(("GET", &self.request));
-        let (mut request, mut endpoint) = (SimulatedRequest::default(), self.endpoint.clone());
+        let mut request = SimulatedRequest::default();
+        let mut endpoint = self.endpoint.clone();
         if target.starts_with('/') {
             request.path = Some(target.to_owned());
         } else {
@@ -130,10 +134,12 @@ impl Case {
             request.host = if request.tcp { None } else { Some(host.clone()) };
             endpoint = endpoint.or(request.tcp.then_some(host));
         }
-        (request.method, request.destination) = (Some(method.to_owned()), self.to.clone());
+        request.method = Some(method.to_owned());
+        request.destination = self.to.clone();
         request.headers = self.headers.clone().into_iter().collect();
-        (request.client_ip, request.via, request.claims) =
-            (self.client_ip, self.via.clone(), self.claims.clone());
+        request.client_ip = self.client_ip;
+        request.via = self.via.clone();
+        request.claims = self.claims.clone();
         request.claims.extend(self.user.clone().map(|user| ("sub".to_owned(), user.into())));
         let verdict = simulator.check(endpoint.as_deref(), &request)?;
         // A case that ignored an IP list would pass for the wrong reason.

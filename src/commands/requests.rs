@@ -148,7 +148,8 @@ async fn list(source: &Source, filter: &Filter, follow: bool, json: bool) -> any
         }
     }
     let path = format!("/api/requests?{}", query.finish());
-    let (mut printed, mut max) = (HashSet::new(), filter.limit);
+    let mut printed = HashSet::new();
+    let mut max = filter.limit;
     loop {
         let found = source.get(&path).await?;
         let requests = found["requests"]
@@ -164,7 +165,8 @@ async fn list(source: &Source, filter: &Filter, follow: bool, json: bool) -> any
         if !follow || !is_read {
             return Ok(ExitCode::SUCCESS);
         }
-        (printed, max) = (ready.iter().map(|(id, _)| *id).collect(), usize::MAX);
+        printed = ready.iter().map(|(id, _)| *id).collect();
+        max = usize::MAX;
         tokio::time::sleep(POLL_INTERVAL).await;
         source.get(&format!("/api/news?after={}", found["version"])).await?;
     }
@@ -192,7 +194,8 @@ fn difference(entry: &Value) -> String {
 }
 
 async fn resend(args: &ReplayArgs) -> anyhow::Result<ExitCode> {
-    let (inspector, json) = (Inspector::new(&args.inspector), args.json);
+    let inspector = Inspector::new(&args.inspector);
+    let json = args.json;
     let begun = inspector.post(&format!("/api/requests/{}/replay", args.id)).await?;
     let path = format!("/api/requests/{}", begun["id"]);
     loop {

@@ -68,7 +68,8 @@ async fn serve(
     let node = node.context("failed to run server")?;
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-server", node.id()));
     let mut joining = Box::pin(node.join());
-    let (mut joined, mut ready) = (false, false);
+    let mut joined = false;
+    let mut ready = false;
     loop {
         let reply = tokio::select! {
             () = signals.first.cancelled() => break,
@@ -133,7 +134,8 @@ async fn reload(
 ) -> ReloadResult {
     let (config, now) = process::load_with_keys(flags).map_err(|e| process::error_chain(&e))?;
     now.check_not_emptied(applied).map_err(|e| e.to_string())?;
-    let (log, ratio) = (config.log.clone(), traces::sample_ratio(&config.traces));
+    let log = config.log.clone();
+    let ratio = traces::sample_ratio(&config.traces);
     let new_secrets = secret_files(&config).into_iter().filter(|file| !secrets.contains(file));
     // The node logs the other warnings, since it knows which settings wait for a restart.
     let warnings = piko_config::source_warnings(flags, &config, &process::known_variables());

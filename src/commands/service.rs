@@ -122,7 +122,8 @@ fn unit_for(kind: &str, program: &Path, config: &Path) -> anyhow::Result<String>
             "{program:?}: systemd cannot run a program with a quote, a backslash or $ in its path; copy it to {PROGRAM}"
         );
     }
-    let (program, config) = (quote(program)?, quote(config)?);
+    let program = quote(program)?;
+    let config = quote(config)?;
     // Either path may contain the other's placeholder.
     let parts: Vec<_> = unit.split(PROGRAM).map(|part| part.replace(default, &config)).collect();
     Ok(parts.join(&program))
@@ -220,7 +221,8 @@ fn install(unit: &Unit, config: &Path, text: &str) -> anyhow::Result<String> {
             check_visible(&path.resolved, "/etc/piko").with_context(|| escape(&path.key))?;
         }
         if is_private(&path.resolved) {
-            let (key, file) = (&path.key, path.resolved.display());
+            let key = &path.key;
+            let file = path.resolved.display();
             notes += &escape(&if is_passed(path) {
                 format!("{key}: the unit passes {file} as a credential")
             } else {
@@ -315,7 +317,8 @@ mod tests {
     #[test]
     fn a_private_cluster_secret_becomes_a_credential() {
         let dir = tempfile::tempdir().unwrap();
-        let (config, secret) = (dir.path().join("server.yaml"), dir.path().join("100% secret"));
+        let config = dir.path().join("server.yaml");
+        let secret = dir.path().join("100% secret");
         let unit = |yaml: &str| {
             std::fs::write(&config, yaml).unwrap();
             with_secrets(SERVER.to_owned(), &config).unwrap()

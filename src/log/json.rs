@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn a_line_is_what_tracing_would_write() {
-        let (mut ours, mut theirs) = (tempfile::tempfile().unwrap(), tempfile::tempfile().unwrap());
+        let mut ours = tempfile::tempfile().unwrap();
+        let mut theirs = tempfile::tempfile().unwrap();
         let into = |file: &File| Mutex::new(file.try_clone().unwrap());
         let log = tracing_subscriber::registry()
             .with(fmt::layer().with_writer(into(&ours)).event_format(Json))

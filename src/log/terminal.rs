@@ -54,15 +54,17 @@ where
                 .map(|name| fields.0.get(name).map_or("-", String::as_str));
         let now = time::now().to_string();
         write!(to, "{:.8}Z  ", now.rsplit('T').next().unwrap_or_default())?;
-        match status.as_bytes().first().filter(|_| to.has_ansi_escapes()) {
-            Some(b'5') => write!(to, "\x1b[31m{status}\x1b[0m")?,
-            Some(b'4') => write!(to, "\x1b[33m{status}\x1b[0m")?,
+        match status.as_bytes().first() {
+            Some(b'5') if to.has_ansi_escapes() => write!(to, "\x1b[31m{status}\x1b[0m")?,
+            Some(b'4') if to.has_ansi_escapes() => write!(to, "\x1b[33m{status}\x1b[0m")?,
             _ => write!(to, "{status:>3}")?,
         }
         let more = if path.chars().count() > MAX_PATH { "…" } else { "" };
         let mut line = format!(" {duration:>7} ms  {endpoint}  {method} {path:.MAX_PATH$}{more}");
         line.extend(DETAILS.iter().filter_map(|name| fields.0.get(name)).flat_map(|value| ["  ", value]));
-        line.chars().try_for_each(|char| text::put(&mut to, char))?;
+        for char in line.chars() {
+            text::put(&mut to, char)?;
+        }
         writeln!(to)
     }
 }

@@ -29,7 +29,10 @@ struct Escaped<'a, 'w>(&'a mut Writer<'w>);
 
 impl Write for Escaped<'_, '_> {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        text.chars().try_for_each(|char| put(self.0, char))
+        for char in text.chars() {
+            put(self.0, char)?;
+        }
+        Ok(())
     }
 }
 

@@ -30,14 +30,16 @@ pub(super) fn settings(config: &TracesConfig, var: Lookup<'_>) -> anyhow::Result
         var(&format!("OTEL_EXPORTER_OTLP_TRACES_{name}"))
             .or_else(|| var(&format!("OTEL_EXPORTER_OTLP_{name}")))
     };
-    let (mut config, mut exact_endpoint) = (config.clone(), false);
+    let mut config = config.clone();
+    let mut exact_endpoint = false;
     if is("OTEL_SDK_DISABLED", "true") {
         return Ok(None);
     }
     if config.endpoint.is_empty() {
-        let Some(endpoint) = otlp("ENDPOINT").filter(|_| !is("OTEL_TRACES_EXPORTER", "none")) else {
+        let Some(endpoint) = otlp("ENDPOINT") else { return Ok(None) };
+        if is("OTEL_TRACES_EXPORTER", "none") {
             return Ok(None);
-        };
+        }
         exact_endpoint = var("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").is_some();
         config.protocol = match otlp("PROTOCOL").as_deref() {
             Some("grpc") => TracesProtocol::Grpc,
@@ -55,8 +57,8 @@ pub(super) fn settings(config: &TracesConfig, var: Lookup<'_>) -> anyhow::Result
         tls.root_cas = otlp("CERTIFICATE").map(Into::into);
     }
     if tls.cert.is_none() {
-        (tls.cert, tls.key) =
-            (otlp("CLIENT_CERTIFICATE").map(Into::into), otlp("CLIENT_KEY").map(Into::into));
+        tls.cert = otlp("CLIENT_CERTIFICATE").map(Into::into);
+        tls.key = otlp("CLIENT_KEY").map(Into::into);
     }
     config.sample_ratio = sample_ratio(&config, var);
     if let Err(e) = config.validate() {
@@ -76,8 +78,10 @@ pub(super) fn settings(config: &TracesConfig, var: Lookup<'_>) -> anyhow::Result
 
 /// `OTEL_TRACES_SAMPLER` applies while `traces.sample_ratio` has its default. Sampling is always parent-based.
 pub(super) fn sample_ratio(config: &TracesConfig, var: Lookup<'_>) -> f64 {
-    let sampler =
-        var("OTEL_TRACES_SAMPLER").filter(|_| config.sample_ratio == TracesConfig::default().sample_ratio);
+    if config.sample_ratio != TracesConfig::default().sample_ratio {
+        return config.sample_ratio;
+    }
+    let sampler = var("OTEL_TRACES_SAMPLER");
     match sampler.as_deref().map(|sampler| sampler.trim_start_matches("parentbased_")) {
         Some("always_on") => 1.0,
         Some("always_off") => 0.0,
@@ -125,7 +129,8 @@ mod tests {
             let Settings { config, exact_endpoint } = settings(&config, &vars(set)).unwrap()?;
             Some((config.endpoint, config.protocol, exact_endpoint))
         };
-        let (grpc, http) = (TracesProtocol::Grpc, TracesProtocol::Http);
+        let grpc = TracesProtocol::Grpc;
+        let http = TracesProtocol::Http;
         let base = ("EXPORTER_OTLP_ENDPOINT", "http://a:4317");
         let exact = ("EXPORTER_OTLP_TRACES_ENDPOINT", "http://b/spans");
         assert_eq!(resolve("", &[]), None);

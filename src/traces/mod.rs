@@ -111,7 +111,8 @@ async fn send(
     rejected: Arc<AtomicU64>,
     stop: CancellationToken,
 ) {
-    let (mut unsent, mut last_warning) = (0, None::<Instant>);
+    let mut unsent = 0;
+    let mut last_warning = None::<Instant>;
     loop {
         let batch = next_batch(&mut spans, &stop).await;
         if batch.is_empty() {
@@ -130,7 +131,8 @@ async fn send(
         if unsent > 0 && last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARN_INTERVAL) {
             let error = failed.unwrap_or_else(|| "export queue is full".to_owned());
             warn!(%endpoint, spans = unsent, %error, "traces: dropped spans; check that the collector is reachable and not overloaded");
-            (unsent, last_warning) = (0, Some(Instant::now()));
+            unsent = 0;
+            last_warning = Some(Instant::now());
         }
     }
 }
@@ -170,7 +172,9 @@ mod tests {
         let later = async {
             begin();
             sleep(BATCH_DELAY / 2).await;
-            (0..MAX_BATCH).for_each(|_| begin());
+            for _ in 0..MAX_BATCH {
+                begin();
+            }
         };
         let (batch, ()) = tokio::join!(next_batch(&mut spans, &stop), later);
         assert_eq!(batch.len(), MAX_BATCH);

@@ -15,7 +15,9 @@ pub(super) fn listeners(config: &AgentConfig) -> anyhow::Result<Vec<ResolvedList
     let listeners = config.resolve_all().map_err(ConfigError::Invalid)?;
     for listener in &listeners {
         let origin = format!("{}: the directory", listener.endpoint);
-        listener.directory().into_iter().try_for_each(|path| directory::check(&origin, path))?;
+        if let Some(path) = listener.directory() {
+            directory::check(&origin, path)?;
+        }
     }
     Ok(listeners)
 }

@@ -43,7 +43,8 @@ pub(super) async fn serve(
         }
         let own_files = own_files.clone();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (root, (request, _)) = (root.clone(), request.into_parts());
+            let root = root.clone();
+            let (request, _) = request.into_parts();
             let own_files = own_files.clone();
             spawn_blocking(move || file::respond(&root, &own_files, &request))
         });

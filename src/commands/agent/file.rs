@@ -80,7 +80,8 @@ fn empty(status: StatusCode, name: header::HeaderName, value: &str) -> Response<
 /// Validators, length and content all come from the open file, so they agree even if its path is replaced meanwhile.
 fn send(mut file: File, name: &Path, request: &HeaderMap) -> io::Result<Response<Body>> {
     let metadata = file.metadata()?;
-    let (size, validators) = (metadata.len(), Validators::new(&metadata, SystemTime::now()));
+    let size = metadata.len();
+    let validators = Validators::new(&metadata, SystemTime::now());
     // Without `no-cache`, browsers keep a file for a tenth of its age: years, where builds set the time to 1970.
     let mut response =
         Response::builder().header(header::ETAG, &validators.etag).header(header::CACHE_CONTROL, "no-cache");
@@ -90,8 +91,11 @@ fn send(mut file: File, name: &Path, request: &HeaderMap) -> io::Result<Response
     if let Some(date) = validators.last_modified() {
         response = response.header(header::LAST_MODIFIED, date);
     }
-    let range = request.get(header::RANGE).filter(|_| validators.permits_range(request));
-    let Range { start, end } = match range.and_then(|range| byte_range(range.to_str().ok()?, size)) {
+    let range = match request.get(header::RANGE) {
+        Some(range) if validators.permits_range(request) => range.to_str().ok(),
+        _ => None,
+    };
+    let Range { start, end } = match range.and_then(|range| byte_range(range, size)) {
         None => 0..size,
         Some(range) if range.is_empty() => {
             return Ok(empty(
@@ -119,7 +123,10 @@ fn send(mut file: File, name: &Path, request: &HeaderMap) -> io::Result<Response
 /// Parses a single-range `Range` header. The range is empty if unsatisfiable. Returns `None` for multiple ranges, other
 /// units and invalid syntax, which get the whole file (RFC 9110, section 14.2).
 fn byte_range(value: &str, size: u64) -> Option<Range<u64>> {
-    let (first, last) = value.strip_prefix("bytes=").filter(|_| size > 0)?.trim().split_once('-')?;
+    if size == 0 {
+        return None;
+    }
+    let (first, last) = value.strip_prefix("bytes=")?.trim().split_once('-')?;
     match (first.parse::<u64>(), last.parse::<u64>()) {
         (Err(_), Ok(suffix)) if first.is_empty() => Some(size.saturating_sub(suffix)..size),
         (Ok(first), Err(_)) if last.is_empty() => Some(first..size),

@@ -193,7 +193,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Command::Tcp { what, proxy_protocol, remote_port, host, listener, .. }) => {
             let (endpoint, addr) = endpoint_and_addr(what, None, &config.connect)?;
             let listener = listener.config(endpoint, addr, Protocol::Tcp);
-            let (remote_port, hosts) = (remote_port.clone().unwrap_or_default(), host.clone());
+            let remote_port = remote_port.clone().unwrap_or_default();
+            let hosts = host.clone();
             Some(ListenerConfig { proxy_protocol: *proxy_protocol, remote_port, hosts, ..listener })
         }
         Some(Command::Udp { what, remote_port, listener, .. }) => {
@@ -206,8 +207,12 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
             })
         }
         Some(Command::Http(http)) => {
-            http.serve.iter().try_for_each(|path| directory::check("--serve", path.as_ref()))?;
-            http.basic_auth_file.iter().for_each(|path| own_files.add(path.as_ref()));
+            if let Some(path) = &http.serve {
+                directory::check("--serve", path.as_ref())?;
+            }
+            for path in &http.basic_auth_file {
+                own_files.add(path.as_ref());
+            }
             config
                 .inspect
                 .bind_addr
@@ -331,7 +336,8 @@ async fn serve(
         Some(_) => signal::shutdown().with_reloads(),
         None => (signal::shutdown().or_hangup(), Default::default()),
     };
-    let (url, tenant) = (config.connect.shown_url(), config.connect.tenant_id.clone());
+    let url = config.connect.shown_url();
+    let tenant = config.connect.tenant_id.clone();
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
     let listeners = checks::listeners(&config)?;
@@ -348,7 +354,8 @@ async fn serve(
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-agent", &instance));
     let screen = RefCell::new(Screen::new(lines, url, agent.inspector(), qr));
     screen.borrow_mut().tenant = tenant;
-    let (announced, reconciler) = (RefCell::new(None), agent.reconciler());
+    let announced = RefCell::new(None);
+    let reconciler = agent.reconciler();
     let mut probes = probe::start(&listeners);
     drop(listeners);
     let reloads = async {

@@ -30,7 +30,9 @@ pub(crate) async fn token_grants(connect: &ConnectConfig) -> Vec<EndpointGrant> 
 /// Chooses a name that the token permits, unless that would be a guess.
 pub(super) fn choose(connect: &ConnectConfig) -> anyhow::Result<String> {
     let grants = process::block_on_current_thread(token_grants(connect))?;
-    let (random, mut names, mut under_wildcard) = (generate(), Vec::new(), None);
+    let random = generate();
+    let mut names = Vec::new();
+    let mut under_wildcard = None;
     for grant in &grants {
         match grant {
             EndpointGrant::Prefix { prefix } => {

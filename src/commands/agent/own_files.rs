@@ -15,7 +15,9 @@ pub(super) struct OwnFiles(Arc<RwLock<BTreeSet<PathBuf>>>);
 impl OwnFiles {
     /// Adds the configuration file and what it includes.
     pub(super) fn add_sources(&self, flags: &Flags<AgentConfig>) {
-        piko_config::sources(flags).iter().for_each(|source| self.add(source));
+        for source in &piko_config::sources(flags) {
+            self.add(source);
+        }
     }
 
     /// Adds the files with the secrets of a configuration.
@@ -23,12 +25,18 @@ impl OwnFiles {
         let listeners = config.listeners.iter().map(|listener| &listener.tls);
         let keys =
             listeners.chain([&config.connect.tls, &config.traces.tls]).filter_map(|tls| tls.key.as_ref());
-        keys.chain(&config.connect.token_file).for_each(|path| self.add(path));
+        for path in keys.chain(&config.connect.token_file) {
+            self.add(path);
+        }
         let variables = ["OTEL_EXPORTER_OTLP_CLIENT_KEY", "OTEL_EXPORTER_OTLP_TRACES_CLIENT_KEY"];
-        variables.into_iter().filter_map(std::env::var_os).for_each(|path| self.add(path.as_ref()));
+        for path in variables.into_iter().filter_map(std::env::var_os) {
+            self.add(path.as_ref());
+        }
         // The command may read the token from a file, or be a script that holds credentials.
         let arguments = config.connect.token_command.iter().map(Path::new);
-        arguments.filter(|path| !path.is_dir()).for_each(|path| self.add(path));
+        for path in arguments.filter(|path| !path.is_dir()) {
+            self.add(path);
+        }
     }
 
     /// Adds a file, or the configuration files of a directory.

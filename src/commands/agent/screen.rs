@@ -99,8 +99,10 @@ impl Screen {
                     .unwrap_or_default();
                 let inspector = self.inspector.map(|addr| format!("\nInspector: http://{addr}\n"));
                 let inspector = inspector.unwrap_or_default();
-                let qr_code =
-                    first.filter(|_| self.qr).map_or_else(String::new, |line| qr_code(line, public));
+                let qr_code = match first {
+                    Some(line) if self.qr => qr_code(line, public),
+                    _ => String::new(),
+                };
                 format!(
                     "\nConnected to {url} (node {node_id})\n\n{served}{qr_code}{inspector}{example_command}"
                 )
@@ -122,8 +124,10 @@ impl Screen {
         if let Some(reason) = refused {
             return format!("  {endpoint} refused: {reason}\n");
         }
-        let no_url = no_url.filter(|_| address.is_none() && hosts.is_empty());
-        let no_url = no_url.map(|reason| format!("    No URL: {reason}\n")).unwrap_or_default();
+        let no_url = match no_url {
+            Some(reason) if address.is_none() && hosts.is_empty() => format!("    No URL: {reason}\n"),
+            _ => String::new(),
+        };
         let url = url.map(|url| line.with_port(url));
         let scheme = if line.udp { "udp" } else { "tcp" };
         let address = address.map(|address| match address.starts_with(':') {
@@ -149,11 +153,16 @@ impl Screen {
             return None;
         }
         if let Some(address) = &public.address {
-            let (host, port) =
-                address.rsplit_once(':').filter(|_| !line.udp && line.service.ends_with(":22"))?;
+            if line.udp || !line.service.ends_with(":22") {
+                return None;
+            }
+            let (host, port) = address.rsplit_once(':')?;
             let host = if host.is_empty() { self.host() } else { host.to_owned() };
             let is_plain = host.chars().all(|c| c.is_ascii_alphanumeric() || ".-:[]".contains(c));
-            let port: u16 = port.parse().ok().filter(|_| is_plain)?;
+            if !is_plain {
+                return None;
+            }
+            let port: u16 = port.parse().ok()?;
             return Some(format!("\nTry: ssh -p {port} {}\n\n", host.trim_matches(['[', ']'])));
         }
         // Older nodes report neither a URL nor a reason.

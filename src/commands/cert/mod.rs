@@ -162,7 +162,8 @@ fn new(dir: &Path, args: &NewArgs) -> anyhow::Result<String> {
     set_validity(&mut params, args.expires);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).context("generate a key")?;
     let cert = params.signed_by(&key, &issuer).context("create a certificate")?;
-    let (cert_file, key_file) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
+    let cert_file = dir.join(format!("{name}.pem"));
+    let key_file = dir.join(format!("{name}-key.pem"));
     secrets::write_all_new(&[(&key_file, &key.serialize_pem(), true), (&cert_file, &cert.pem(), false)])?;
     let ca_note = if created_ca {
         format!("created the CA certificate {}\n", file(dir, "ca.pem"))

@@ -42,7 +42,8 @@ async fn renew(mut admin: Admin, name: &str, timeout: Duration) -> anyhow::Resul
     admin.pin_to_node(
         response["node"].as_str().context("the response names no node; is this an admin port?")?,
     );
-    let (before, start) = (&response["certificate"], Instant::now());
+    let before = &response["certificate"];
+    let start = Instant::now();
     if before["renew_at"].as_u64().unwrap_or_default()
         > UNIX_EPOCH.elapsed()?.saturating_add(timeout).as_secs()
     {

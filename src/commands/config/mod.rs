@@ -122,7 +122,9 @@ fn check(
         #[cfg(feature = "server")]
         Kind::Server => {
             let checked = config::check_all::<Config>(path, expand);
-            if let Some(config) = checked.config.as_ref().filter(|_| checked.errors.is_empty()) {
+            if let Some(config) = &checked.config
+                && checked.errors.is_empty()
+            {
                 super::support::document::compile(config, document)?;
             }
             report(path, live, checked, Preflight::for_server)

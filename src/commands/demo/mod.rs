@@ -193,7 +193,8 @@ fn print_welcome(nodes: &[Node], base: u16) -> std::io::Result<()> {
         let local = node.local();
         writeln!(out, "  node {}   proxy {}   admin {}", node.id(), local.proxy, local.admin)?;
     }
-    let (port, admin) = (base, base + 2);
+    let port = base;
+    let admin = base + 2;
     writeln!(out, "\nAn agent serves the endpoint `{ENDPOINT}`. Try it:\n")?;
     writeln!(out, "  curl http://localhost:{port} -H \"x-piko-endpoint: {ENDPOINT}\"")?;
     writeln!(out, "  curl http://{ENDPOINT}.localhost:{port}")?;

@@ -44,7 +44,9 @@ pub(super) async fn check(config: &AgentConfig, has_file: bool, saved: &SavedCon
     services(&mut report, config, has_file).await;
     let mut all = config.resolve_all().unwrap_or_default();
     all.extend(discovery::check(&mut report, config).await);
-    if let Some(agent) = agent.filter(|_| is_connected) {
+    if let Some(agent) = agent
+        && is_connected
+    {
         listeners::check(&mut report, &agent, &config.connect, all).await;
     }
     report
@@ -177,13 +179,13 @@ fn line(report: &mut Report, line: &checkup::Line, setting: &str, is_loopback: b
         "auto" | "system" => actual,
         name => Some(name),
     };
-    match wanted.filter(|_| wanted != actual) {
-        None => report.good("line", message),
-        Some(name) => report.warn(
+    match wanted {
+        Some(name) if wanted != actual => report.warn(
             "line",
             format!("{message}: {name} is not available"),
             &format!("on Linux, run `modprobe tcp_{name}` and add {name} to the sysctl net.ipv4.tcp_allowed_congestion_control; or set tunnel.congestion_control to system"),
         ),
+        _ => report.good("line", message),
     }
 }
 

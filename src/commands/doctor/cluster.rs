@@ -35,7 +35,8 @@ pub(super) async fn check(report: &mut Report, admin: &Admin, nodes: &[Value], l
     let linked = local["links"].as_array().cloned().unwrap_or_default();
     let mut active = BTreeSet::new();
     for node in &others {
-        let (id, status) = (field(node, "id"), field(node, "status"));
+        let id = field(node, "id");
+        let status = field(node, "status");
         match status.as_str() {
             "active" if !active.insert(id.clone()) => report.problem(
                 &format!("peer {id}"),
@@ -99,7 +100,8 @@ fn check_versions(report: &mut Report, versions: BTreeMap<String, Vec<String>>, 
 async fn check_node(report: &mut Report, admin: &Admin, id: &str) -> Option<String> {
     let now = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
     let runbook = |alert: &str| format!("see {alert} in docs/operate/alerts.md");
-    let (name, before) = (format!("state of {id}"), now());
+    let name = format!("state of {id}");
+    let before = now();
     let response = admin.text("/metrics", &[("forward", id)]).await;
     let failed = |e: anyhow::Error| report.warn(&name, format!("did not respond: {e:#}"), "see its log");
     let metrics = response.map_err(failed).ok()?;

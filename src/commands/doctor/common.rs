@@ -14,7 +14,8 @@ pub(super) fn check(report: &mut Report, preflight: &Preflight, live: bool) {
     let findings = preflight.findings(live);
     let none = findings.is_empty();
     for finding in findings {
-        let (name, message) = (format!("config {}", finding.key), finding.message);
+        let name = format!("config {}", finding.key);
+        let message = finding.message;
         let hint = "see `piko config check --live`";
         match finding.harmless {
             true => report.warn(&name, message, hint),

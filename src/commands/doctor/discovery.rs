@@ -69,7 +69,8 @@ async fn replicas(report: &mut Report, listing: &Listing) {
     for batch in all.chunks(BATCH) {
         let mut attempts = JoinSet::new();
         for (name, addr) in batch {
-            let (name, addr) = (name.clone(), *addr);
+            let name = name.clone();
+            let addr = *addr;
             attempts
                 .spawn(async move { (name, addr, timeout(net::TIMEOUT, TcpStream::connect(addr)).await) });
         }

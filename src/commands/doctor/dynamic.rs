@@ -32,8 +32,12 @@ pub(super) async fn check(report: &mut Report, config: &Config, admin: Option<&A
     if errors.is_empty() {
         report.good(NAME, "every entry is valid".to_owned());
     }
-    errors.into_iter().for_each(|error| report.problem(NAME, error, HINT));
-    warnings.into_iter().for_each(|warning| report.warn(NAME, warning, ""));
+    for error in errors {
+        report.problem(NAME, error, HINT);
+    }
+    for warning in warnings {
+        report.warn(NAME, warning, "");
+    }
 }
 
 /// The errors and warnings that a node reports.

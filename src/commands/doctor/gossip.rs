@@ -24,15 +24,17 @@ fn refused(metrics: &str) -> f64 {
 
 /// `first` is the node's metrics as of now.
 pub(super) async fn check(report: &mut Report, admin: &Admin, first: &str, has_peers: bool) {
-    let (deadline, mut is_receiving, mut is_refusing) = (Instant::now() + WINDOW, false, false);
+    let deadline = Instant::now() + WINDOW;
+    let mut is_receiving = false;
+    let mut is_refusing = false;
     let has_refused = refused(first) > 0.0;
     while (has_peers && !is_receiving || has_refused && !is_refusing) && Instant::now() < deadline {
         sleep(SAMPLE_INTERVAL).await;
         let Ok(last) = admin.text("/metrics", &[]).await else {
             return report.skip("gossip", "cannot fetch the node's metrics".to_owned());
         };
-        (is_receiving, is_refusing) =
-            (packet_bytes(&last) > packet_bytes(first), refused(&last) > refused(first));
+        is_receiving = packet_bytes(&last) > packet_bytes(first);
+        is_refusing = refused(&last) > refused(first);
     }
     if is_refusing {
         report.warn(

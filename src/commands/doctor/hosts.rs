@@ -45,7 +45,11 @@ pub(super) async fn check(report: &mut Report, proxy: &ProxyConfig, admin: Optio
     }
     if proxy.has_tls() {
         match admin.get("/status/certificates").await {
-            Ok(list) => list.as_array().into_iter().flatten().for_each(|entry| certificate(report, entry)),
+            Ok(list) => {
+                for entry in list.as_array().into_iter().flatten() {
+                    certificate(report, entry);
+                }
+            }
             Err(e) => report.skip("certificates", format!("cannot fetch them from the node: {e:#}")),
         }
     }
@@ -75,7 +79,9 @@ async fn ports(report: &mut Report, proxy: &ProxyConfig, addresses: &[SocketAddr
     net::connects(report, addresses, hint).await;
     // Behind a load balancer that maps ports, the public number of the redirect port is unknown.
     let is_direct = public_port(proxy) == proxy.bind_addr.socket().port();
-    if let Some(redirect) = proxy.redirect_bind_addr.as_ref().filter(|_| is_direct) {
+    if let Some(redirect) = &proxy.redirect_bind_addr
+        && is_direct
+    {
         let port = redirect.socket().port();
         let addresses: Vec<_> = addresses.iter().map(|addr| SocketAddr::new(addr.ip(), port)).collect();
         net::connects(report, &addresses, hint).await;
@@ -83,7 +89,8 @@ async fn ports(report: &mut Report, proxy: &ProxyConfig, addresses: &[SocketAddr
 }
 
 async fn directory(report: &mut Report, proxy: &ProxyConfig) {
-    let (name, url) = ("acme directory", &proxy.acme.directory);
+    let name = "acme directory";
+    let url = &proxy.acme.directory;
     match check_acme_directory(&proxy.acme).await {
         Ok(()) => report.good(name, format!("{url} responds")),
         Err(error) => report.problem(
@@ -101,7 +108,8 @@ fn certificate(report: &mut Report, entry: &Value) {
         Value::Null => String::new(),
         other => other.to_string(),
     };
-    let (name, error) = (format!("certificate {}", field("name")), field("error"));
+    let name = format!("certificate {}", field("name"));
+    let error = field("error");
     let expiry = timestamp(entry["expires_at"].as_u64().unwrap_or_default());
     let valid = format!("from {}, valid until {expiry}", field("source"));
     let hint = "check the name's DNS record and the ports; see docs/guides/certificates.md";

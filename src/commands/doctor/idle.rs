@@ -66,7 +66,8 @@ async fn probe(config: &Config, url: &str, idle_time: Duration) -> anyhow::Resul
 }
 
 async fn fetch(url: &str, idle_time: Duration) -> Result<(), String> {
-    let (start, within) = (Instant::now(), idle_time + net::TIMEOUT);
+    let start = Instant::now();
+    let within = idle_time + net::TIMEOUT;
     let response = loop {
         let request = Request::get(url).header(headers::ENDPOINT, ENDPOINT).body(Full::<Bytes>::default());
         let request = request.map_err(|e| e.to_string())?;
@@ -96,7 +97,8 @@ async fn serve(listener: TcpListener, idle_time: Duration) {
 }
 
 async fn pause(stream: TcpStream, idle_time: Duration) -> std::io::Result<()> {
-    let (mut stream, mut line) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut line = String::new();
     // Read the whole request head: closing with unread data resets the connection and truncates the response.
     while stream.read_line(&mut line).await? > 2 {
         line.clear();

@@ -36,7 +36,8 @@ pub(super) async fn check_members(report: &mut Report, config: &Config, admin: &
     };
     let (listed, mut silent) = resolve(&config.cluster.join, own).await;
     let bound = config.cluster.gossip_bind().socket();
-    let (mut attempts, mut separate) = (JoinSet::new(), Vec::new());
+    let mut attempts = JoinSet::new();
+    let mut separate = Vec::new();
     for &addr in listed.difference(&peers).filter(|addr| **addr != own && !is_bound(**addr, bound)) {
         attempts.spawn(async move {
             (addr, matches!(timeout(net::TIMEOUT, TcpStream::connect(addr)).await, Ok(Ok(_))))
@@ -86,7 +87,8 @@ async fn members(admin: &Admin) -> Option<(SocketAddr, BTreeSet<SocketAddr>)> {
 
 /// The addresses of the entries, and the entries that have none.
 async fn resolve(entries: &[String], own: SocketAddr) -> (BTreeSet<SocketAddr>, Vec<String>) {
-    let (mut listed, mut unresolved) = (BTreeSet::new(), Vec::new());
+    let mut listed = BTreeSet::new();
+    let mut unresolved = Vec::new();
     for entry in entries {
         let Ok(Ok(found)) = timeout(net::TIMEOUT, lookup_host(split(entry, own.port()))).await else {
             unresolved.push(format!("{entry} (cannot resolve)"));
@@ -107,8 +109,11 @@ fn is_bound(addr: SocketAddr, bound: SocketAddr) -> bool {
 
 /// The host and the port of an entry. The colons of an IPv6 address are not port separators.
 fn split(entry: &str, default_port: u16) -> (&str, u16) {
-    let with_port = entry.rsplit_once(':').filter(|_| entry.parse::<IpAddr>().is_err());
-    let with_port = with_port.and_then(|(host, port)| Some((host, port.parse().ok()?)));
-    let (host, port) = with_port.unwrap_or((entry, default_port));
-    (host.trim_matches(['[', ']']), port)
+    if entry.parse::<IpAddr>().is_err()
+        && let Some((host, port)) = entry.rsplit_once(':')
+        && let Ok(port) = port.parse()
+    {
+        return (host.trim_matches(['[', ']']), port);
+    }
+    (entry.trim_matches(['[', ']']), default_port)
 }

@@ -6,8 +6,9 @@ use super::report::Report;
 
 pub(super) async fn check(report: &mut Report, proxy: &ProxyConfig) {
     for (name, login) in &proxy.logins {
-        let (check, key, url) =
-            (format!("login {name}"), format!("proxy.logins.{name}"), login.provider_url());
+        let check = format!("login {name}");
+        let key = format!("proxy.logins.{name}");
+        let url = login.provider_url();
         let callback = match &login.callback {
             Some(callback) => format!("register the callback URL {callback}"),
             None => format!(

@@ -70,7 +70,8 @@ pub(super) async fn addresses(report: &mut Report, host: &str, port: u16) -> Vec
 /// Returns the addresses that accept a TCP connection. A refusal is harmless if another address connects, since clients
 /// fall back immediately: `localhost` has two addresses, and a node may listen on only one.
 pub(super) async fn connects(report: &mut Report, addresses: &[SocketAddr], hint: &str) -> Vec<SocketAddr> {
-    let (mut open, mut refused) = (Vec::new(), Vec::new());
+    let mut open = Vec::new();
+    let mut refused = Vec::new();
     for addr in addresses {
         let start = std::time::Instant::now();
         let name = format!("tcp {addr}");
@@ -111,7 +112,8 @@ pub(super) fn certificates(report: &mut Report, name: &str, shown: &ShownTls) {
             );
             continue;
         };
-        let (until, now) = (certificate.validity().not_after, ASN1Time::now());
+        let until = certificate.validity().not_after;
+        let now = ASN1Time::now();
         let days = (until.timestamp() - now.timestamp()) / (24 * 3600);
         let message =
             format!("{}, issued by {}, valid until {until}", certificate.subject(), certificate.issuer());
@@ -161,7 +163,8 @@ pub(super) fn clock<B>(report: &mut Report, server: &str, response: &Response<B>
     let Some(theirs) = date.and_then(|date| httpdate::parse_http_date(date).ok()) else {
         return report.skip("clock", format!("{server} sent no Date header"));
     };
-    let (ours, name) = (SystemTime::now(), format!("clock against {server}"));
+    let ours = SystemTime::now();
+    let name = format!("clock against {server}");
     let (off, direction) = match ours.duration_since(theirs) {
         Ok(ahead) => (ahead, "ahead of"),
         Err(e) => (e.duration(), "behind"),

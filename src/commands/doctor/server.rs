@@ -29,7 +29,9 @@ pub(super) async fn check(config: &Config, warnings: Vec<String>, idle_time: Opt
     };
     common::check(&mut report, &Preflight::for_server(config).with_ports_held(running), true);
     common::startup(&mut report, startup(config).await);
-    warnings.into_iter().for_each(|warning| report.warn("configuration", warning, ""));
+    for warning in warnings {
+        report.warn("configuration", warning, "");
+    }
     match (&result, nodes) {
         (_, Some(nodes)) => {
             report.good("node", format!("running; its admin port at {} responds", admin.url));
@@ -63,7 +65,9 @@ pub(super) async fn check(config: &Config, warnings: Vec<String>, idle_time: Opt
 async fn startup(config: &Config) -> anyhow::Result<()> {
     crate::traces::new(&config.traces)?;
     #[cfg(unix)]
-    if let Some(dir) = config.plugin_cache_dir.as_ref().filter(|_| !config.plugins.is_empty()) {
+    if let Some(dir) = &config.plugin_cache_dir
+        && !config.plugins.is_empty()
+    {
         plugin_cache(dir).map_err(|e| anyhow::anyhow!("plugin_cache_dir: {}: {e}", dir.display()))?;
     }
     Ok(piko_gateway::check_startup(config).await?)

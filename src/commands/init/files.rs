@@ -51,8 +51,10 @@ pub(super) fn write(site: &Site) -> anyhow::Result<String> {
     let admin = sign::new_pair("ES256")?;
     let admin_claims = claims(json!({ "endpoints": [], "admin": "write" }))?;
     let admin_line = Signer::from_text(&admin.private)?.sign(&admin_claims, None)? + "\n";
-    let (config, secret) = (config(site, [pair.public.as_str(), admin.public.as_str()]), secrets::random()?);
-    let (token_line, secret_line) = (format!("{token}\n"), format!("{secret}\n"));
+    let config = config(site, [pair.public.as_str(), admin.public.as_str()]);
+    let secret = secrets::random()?;
+    let token_line = format!("{token}\n");
+    let secret_line = format!("{secret}\n");
     std::fs::create_dir_all(&site.dir).with_context(|| format!("create {}", site.dir.display()))?;
     let [key_file, token_file, admin_key_file, admin_token_file, secret_file, config_file] =
         [KEY, TOKEN, ADMIN_KEY, ADMIN_TOKEN, SECRET, CONFIG].map(|name| site.dir.join(name));
@@ -69,9 +71,14 @@ pub(super) fn write(site: &Site) -> anyhow::Result<String> {
     }
     let keys = &files[..4];
     secrets::write_all_new(keys)?;
-    package::add_secret(&site.dir, &secret)
-        .and_then(|()| package::replace(&config_file, &config))
-        .inspect_err(|_| keys.iter().for_each(|(path, ..)| drop(std::fs::remove_file(path))))?;
+    let written =
+        package::add_secret(&site.dir, &secret).and_then(|()| package::replace(&config_file, &config));
+    if let Err(e) = written {
+        for (path, ..) in keys {
+            let _ = std::fs::remove_file(path);
+        }
+        return Err(e);
+    }
     Ok(token)
 }
 
@@ -97,7 +104,8 @@ fn quoted(text: &str) -> String {
 
 fn config(site: &Site, public_keys: [&str; 2]) -> String {
     let Site { domain, https_port, http_port, .. } = site;
-    let (url, email) = (quoted(&site.url("*")), quoted(&site.email));
+    let url = quoted(&site.url("*"));
+    let email = quoted(&site.email);
     let (data_dir, secret) = match site.is_packaged {
         true => (quoted(package::DATA_DIR), format!("# The secret is in {}.", package::ENVIRONMENT)),
         false => (quoted(&site.path("data")), format!("secret_file: {}", quoted(&site.path(SECRET)))),

@@ -21,7 +21,8 @@ pub(super) fn or_prompt(
     if let Some(value) = value {
         return Ok(value);
     }
-    let (stdin, mut stderr) = (std::io::stdin(), std::io::stderr());
+    let stdin = std::io::stdin();
+    let mut stderr = std::io::stderr();
     if !stdin.is_terminal() {
         bail!("{flag} is required when standard input is not a terminal");
     }
@@ -65,8 +66,10 @@ pub(super) fn endpoint(text: &str) -> Result<EndpointId, String> {
     if text == AGENT_LABEL {
         return Err("agents connect under this name: choose another".to_owned());
     }
-    let endpoint = text.parse().ok().filter(|_| is_label(text));
-    endpoint.ok_or_else(|| "expected lowercase letters, digits and hyphens, like my-app".to_owned())
+    match text.parse() {
+        Ok(endpoint) if is_label(text) => Ok(endpoint),
+        _ => Err("expected lowercase letters, digits and hyphens, like my-app".to_owned()),
+    }
 }
 
 pub(super) fn directory(text: &str) -> Result<String, String> {

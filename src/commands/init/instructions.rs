@@ -10,10 +10,14 @@ use crate::commands::support::shell_word::shell_word;
 /// The agent's token is passed in its environment, because other users can read a process's arguments.
 pub(super) fn render(site: &Site, token: &str) -> String {
     let Site { domain, endpoint, https_port, http_port, .. } = site;
-    let (config, key) = (shell_word(&site.path(CONFIG)), shell_word(&site.path(KEY)));
-    let (agent_url, url) = (site.url(AGENT_LABEL), site.url(endpoint.as_ref()));
-    let (token_file, admin) = (shell_word(&site.path(TOKEN)), shell_word(&site.path(ADMIN_TOKEN)));
-    let (ports, password) = (site.public_ports(), format!("{:016x}", rand::random::<u64>()));
+    let config = shell_word(&site.path(CONFIG));
+    let key = shell_word(&site.path(KEY));
+    let agent_url = site.url(AGENT_LABEL);
+    let url = site.url(endpoint.as_ref());
+    let token_file = shell_word(&site.path(TOKEN));
+    let admin = shell_word(&site.path(ADMIN_TOKEN));
+    let ports = site.public_ports();
+    let password = format!("{:016x}", rand::random::<u64>());
     let dir = site.dir.display();
     let start = start_step(site, &config);
     format!(

@@ -64,7 +64,9 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
     // Before the prompts, so that nobody types in vain.
     let is_packaged = package::is_placeholder(&dir.join(files::CONFIG));
     files::check_absent(&dir, is_packaged)?;
-    if let Some(path) = args.acme_ca.as_deref().filter(|_| is_packaged) {
+    if let Some(path) = args.acme_ca.as_deref()
+        && is_packaged
+    {
         sandbox::check_visible(path, package::DIR).context("--acme-ca")?;
         if sandbox::is_private(path) {
             bail!("--acme-ca: the service runs as its own user, which cannot read {}", path.display());

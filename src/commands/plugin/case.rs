@@ -174,7 +174,8 @@ impl Case {
     /// Returns one line per mismatch.
     pub(super) fn compare(&self, report: &Report) -> Vec<String> {
         let mut mismatches = self.expect.compare(report, self.expected_response());
-        let (expected, got) = (self.responses().len(), report.attempts.len());
+        let expected = self.responses().len();
+        let got = report.attempts.len();
         // The plugin may respond or fail in place of the first attempt.
         if expected > 0 && got > 0 && expected != got {
             let endpoints =
@@ -236,7 +237,8 @@ impl Case {
         endpoint: Option<&str>,
         connection: Option<Protocol>,
     ) -> anyhow::Result<Scenario> {
-        let (mut headers, body) = (input::header_map(&self.headers)?, self.body.clone().unwrap_or_default());
+        let mut headers = input::header_map(&self.headers)?;
+        let body = self.body.clone().unwrap_or_default();
         body.label(&mut headers);
         let endpoint = endpoint.map(|endpoint| input::qualify(self.tenant.as_deref(), endpoint));
         let mut head = input::head(line, headers, endpoint.as_deref())?;

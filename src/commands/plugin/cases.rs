@@ -155,7 +155,8 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<ExitCode> {
     // All cases share one host, so `kv` state carries over between them, as it does on a node.
     let host = harness.host(Isolation::Pooled, 1).await.map_err(|e| invalid(&e))?;
     let mut out = Printer;
-    let (mut failed, timeout) = (0, file.timeout.unwrap_or(PluginConfig::new("", "").timeout).get());
+    let mut failed = 0;
+    let timeout = file.timeout.unwrap_or(PluginConfig::new("", "").timeout).get();
     for (case, scenario) in file.cases.iter().zip(scenarios) {
         harness.prepare(case.now, case.backends.clone());
         failed += print_result(case, &case.compare(&harness.run(&host, scenario).await))?;
@@ -197,7 +198,9 @@ async fn run_on_node(
 /// Returns 1 if the case has failed, and otherwise 0.
 fn print_result(case: &Case, mismatches: &[String]) -> std::io::Result<usize> {
     writeln!(Printer, "{:<4} {}", if mismatches.is_empty() { "ok" } else { "FAIL" }, case.name())?;
-    mismatches.iter().try_for_each(|line| writeln!(Printer, "       {line}"))?;
+    for line in mismatches {
+        writeln!(Printer, "       {line}")?;
+    }
     Ok(usize::from(!mismatches.is_empty()))
 }
 

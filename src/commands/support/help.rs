@@ -86,16 +86,21 @@ mod tests {
     #[test]
     fn each_command_has_an_example_in_its_help() {
         fn visit(command: &Command, path: &str, without: &mut Vec<String>) {
-            let (name, path) = (command.get_name(), format!("{path} {}", command.get_name()));
+            let name = command.get_name();
+            let path = format!("{path} {}", command.get_name());
             let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
             let shows = |line: &str| line.contains("piko ") && line.contains(&format!(" {name}"));
             if !command.is_subcommand_required_set() && !help.lines().any(shows) {
                 without.push(path.clone());
             }
-            command.get_subcommands().for_each(|subcommand| visit(subcommand, &path, without));
+            for subcommand in command.get_subcommands() {
+                visit(subcommand, &path, without);
+            }
         }
         let mut without = Vec::new();
-        command().get_subcommands().for_each(|command| visit(command, "piko", &mut without));
+        for subcommand in command().get_subcommands() {
+            visit(subcommand, "piko", &mut without);
+        }
         assert_eq!(without, [""; 0]);
     }
 }

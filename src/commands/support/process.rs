@@ -115,7 +115,9 @@ pub(crate) fn init<T: ConfigSpec>(log: &LogConfig, flags: &Flags<T>, config: &T)
              AWS_LC_SYS_NO_JITTER_ENTROPY=1 in the environment of `cargo install`"
         );
     }
-    warnings(flags, config).iter().for_each(|message| warn!("{message}"));
+    for message in warnings(flags, config) {
+        warn!("{message}");
+    }
 }
 
 /// Returns the warnings about a command's configuration, including those about its flags and variables.

@@ -36,10 +36,15 @@ pub(crate) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()>
     if let Some((path, ..)) = files.iter().find(|(path, ..)| path.exists()) {
         bail!(exists_message(path));
     }
-    files.iter().enumerate().try_for_each(|(n, (path, text, private))| {
-        let remove = |(path, ..): &(&Path, &str, bool)| drop(std::fs::remove_file(path));
-        write_new(path, text, *private).inspect_err(|_| files[..n].iter().for_each(remove))
-    })
+    for (n, (path, text, private)) in files.iter().enumerate() {
+        if let Err(e) = write_new(path, text, *private) {
+            for (written, ..) in &files[..n] {
+                let _ = std::fs::remove_file(written);
+            }
+            return Err(e);
+        }
+    }
+    Ok(())
 }
 
 fn exists_message(path: &Path) -> String {
@@ -129,7 +134,8 @@ mod tests {
     #[test]
     fn a_token_replaces_a_token_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, key) = (dir.path().join("agent.token"), dir.path().join("key"));
+        let file = dir.path().join("agent.token");
+        let key = dir.path().join("key");
         let token =
             |claims: &str| format!("eyJhbGciOiJIUzI1NiJ9.{}.c2lnbmVk\n", URL_SAFE_NO_PAD.encode(claims));
         write_token(&file, &token("{}")).unwrap();

@@ -34,7 +34,8 @@ type Row = (String, String);
 pub(crate) fn render(mut root: Command, args: &[OsString]) -> String {
     root.build();
     let command = args.iter().fold(&root, |command, arg| command.find_subcommand(arg).unwrap_or(command));
-    let (name, is_root) = (command.get_bin_name().unwrap_or("piko"), std::ptr::eq(command, &root));
+    let name = command.get_bin_name().unwrap_or("piko");
+    let is_root = std::ptr::eq(command, &root);
     let width = Look::of_stdout().width.unwrap_or(MAX_WIDTH).clamp(60, MAX_WIDTH);
     let mut lines = wrap(&about(command), width);
     lines.extend([String::new(), "Examples:".into()]);
@@ -80,7 +81,8 @@ fn examples(command: &Command) -> Vec<String> {
 fn arguments(command: &Command) -> impl Iterator<Item = Row> {
     let has_keys = command.get_arguments().any(|arg| arg.get_id() == "config.path");
     let is_shown = move |arg: &&Arg| {
-        let (id, is_key) = (arg.get_id().as_str(), has_keys && arg.get_help_heading().is_some());
+        let id = arg.get_id().as_str();
+        let is_key = has_keys && arg.get_help_heading().is_some();
         !arg.is_hide_set()
             && !matches!(id, "help" | "config.expand-env")
             && (!is_key || COMMON_KEYS.contains(&id))
@@ -97,7 +99,8 @@ fn arguments(command: &Command) -> impl Iterator<Item = Row> {
 /// Wraps the descriptions while there is room, and truncates the rest.
 fn table(rows: &[Row], width: usize, max_lines: usize) -> Vec<String> {
     let indent = rows.iter().map(|(name, _)| name.len() + 2).max().unwrap_or_default();
-    let (mut lines, mut spare) = (Vec::new(), max_lines.saturating_sub(rows.len()));
+    let mut lines = Vec::new();
+    let mut spare = max_lines.saturating_sub(rows.len());
     for (name, description) in rows.iter().take(max_lines) {
         let parts = wrap(description, width.saturating_sub(indent + 1).max(20));
         let extra = parts.len().saturating_sub(1).min(spare);

@@ -25,9 +25,12 @@ impl Look {
     pub(crate) fn of_stdout() -> Look {
         let configured = std::env::var("COLUMNS").ok().and_then(|columns| columns.parse().ok());
         let is_terminal = std::io::stdout().is_terminal();
-        let detected =
-            || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0)).filter(|_| is_terminal);
-        Look { width: configured.or_else(detected), colours: is_terminal && color::is_enabled() }
+        let width = match configured {
+            Some(width) => Some(width),
+            None if is_terminal => terminal_size::terminal_size().map(|(width, _)| usize::from(width.0)),
+            None => None,
+        };
+        Look { width, colours: is_terminal && color::is_enabled() }
     }
 }
 

@@ -45,7 +45,8 @@ fn pair(file: &str, algorithm: &str) -> anyhow::Result<String> {
     let pair = sign::new_pair(algorithm)?;
     let signer = Signer::from_text(&pair.private)?;
     let set = serde_json::to_string_pretty(&signer.key_set())? + "\n";
-    let (public_file, set_file) = (format!("{file}.pub"), format!("{file}.jwks.json"));
+    let public_file = format!("{file}.pub");
+    let set_file = format!("{file}.jwks.json");
     secrets::write_all_new(&[
         (Path::new(file), &pair.private, true),
         (Path::new(&public_file), &pair.public, false),

@@ -59,7 +59,11 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let (kind, value, expires_at) = selector(&args)?;
     let expires_at = expires_at.map(|at| at.to_string());
     let mut query = vec![(kind, value.as_str())];
-    query.extend(args.tenant.as_deref().filter(|_| kind != "tenant").map(|tenant| ("tenant", tenant)));
+    if let Some(tenant) = args.tenant.as_deref()
+        && kind != "tenant"
+    {
+        query.push(("tenant", tenant));
+    }
     query.extend(args.block.then_some(("block", "true")));
     query.extend(args.lift.then_some(("lift", "true")));
     query.extend(expires_at.as_deref().map(|at| ("expires_at", at)));

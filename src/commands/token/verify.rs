@@ -67,7 +67,9 @@ pub(super) fn run(args: Args) -> anyhow::Result<ExitCode> {
     let token = token.trim();
     let claims = process::block_on(check(&verifier, token))?;
     let mut claims = claims.map_err(|flaw| NotPermitted(format!("refused: the token {flaw}")))?;
-    if let Some(tenant) = tenant.as_ref().filter(|_| own) {
+    if let Some(tenant) = &tenant
+        && own
+    {
         let tenant_claims = claims.for_tenant_key(tenant);
         claims = tenant_claims
             .ok_or_else(|| NotPermitted("refused: the token belongs to another tenant".into()))?;

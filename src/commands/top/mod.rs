@@ -53,7 +53,8 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
 
 /// Runs the UI until a quit key or a signal.
 async fn watch(admin: &Admin, every: Duration, first: Value) -> anyhow::Result<()> {
-    let (ended, mut hangup) = (signal::shutdown().first, signal::hangup()?);
+    let ended = signal::shutdown().first;
+    let mut hangup = signal::hangup()?;
     let mut resized = unix::signal(SignalKind::window_change())?;
     let mut screen = Screen::new(&admin.url, first, color::is_enabled());
     let mut terminal = terminal::open()?;

@@ -58,7 +58,10 @@ impl Screen {
     /// Applies the result of a refresh.
     pub(super) fn update(&mut self, result: anyhow::Result<Value>) {
         match result {
-            Ok(overview) => (self.overview, self.problem) = (overview, None),
+            Ok(overview) => {
+                self.overview = overview;
+                self.problem = None;
+            }
             Err(error) => self.problem = Some(format!("stale data: {error:#}")),
         }
         let busiest = |name: &str, by: &str, overview: &mut Value| {
@@ -82,7 +85,8 @@ impl Screen {
                 return;
             }
         };
-        (self.active_tab, self.scroll) = (to, 0);
+        self.active_tab = to;
+        self.scroll = 0;
     }
 
     fn rows(&self) -> &[Value] {

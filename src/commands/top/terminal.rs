@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn panic_message_follows_screen_restore() {
         let capture = Capture::default();
-        let (out, errors) = (capture.clone(), capture.clone());
+        let out = capture.clone();
+        let errors = capture.clone();
         let ended = std::thread::spawn(move || {
             let _screen = enter(errors, || out.into_alternate_screen()).unwrap();
             panic!("test panic");

@@ -120,8 +120,9 @@ impl Expect {
             Scenario::Listen(_) => (false, true, false),
             Scenario::Tick | Scenario::Unload => (false, false, false),
         };
-        let (responds, denies, fails) =
-            (self.status.is_some(), self.allow == Some(false), self.error.is_some());
+        let responds = self.status.is_some();
+        let denies = self.allow == Some(false);
+        let fails = self.error.is_some();
         ensure!(responds || self.body.is_none(), "expect.body only applies to a response: add expect.status");
         ensure!(
             !responds || !has_response,
@@ -360,7 +361,8 @@ impl Mismatches {
             let got = values(name.as_str());
             let expected = expected.as_ref().map_or(&[][..], |Values(values)| values);
             if got != expected {
-                let (expected, got) = (shown(expected), shown(&got));
+                let expected = shown(expected);
+                let got = shown(&got);
                 self.0.push(format!("{what} {name}: expected {expected}, got {got}"));
             }
         }

@@ -23,7 +23,8 @@ pub(super) async fn respond(request: Request<Incoming>) -> anyhow::Result<Respon
         values.collect::<Vec<_>>().join(", ")
     };
     let headers: BTreeMap<_, _> = head.headers.keys().map(|name| (name.as_str(), values(name))).collect();
-    let (method, path) = (head.method.as_str(), head.uri.to_string());
+    let method = head.method.as_str();
+    let path = head.uri.to_string();
     let json = json!({ "name": "echo", "method": method, "path": path, "headers": headers, "body": body });
     Ok(Response::builder()
         .header(CONTENT_TYPE, "application/json")

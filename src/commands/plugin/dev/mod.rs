@@ -51,7 +51,9 @@ async fn rebuild_on_change(args: &Args, project: &Project, node: &mut DevNode) {
         match rebuild(args, project, node).await {
             Ok(()) => print_line(&format!("loaded version {}; watching for changes", node.version())),
             Err(e) => {
-                process::error_chain(&e).lines().for_each(print_line);
+                for line in process::error_chain(&e).lines() {
+                    print_line(line);
+                }
                 print_line(&match node.version() {
                     0 => "nothing is loaded; watching for changes".into(),
                     version => format!("keeping version {version}; watching for changes"),

@@ -75,7 +75,9 @@ impl Watcher {
 }
 
 fn sources() -> Vec<PathBuf> {
-    let (mut files, mut dirs, mut budget) = (Vec::new(), vec![PathBuf::new()], MAX_ENTRIES);
+    let mut files = Vec::new();
+    let mut dirs = vec![PathBuf::new()];
+    let mut budget = MAX_ENTRIES;
     while let Some(dir) = dirs.pop() {
         for entry in std::fs::read_dir(Path::new(".").join(&dir)).into_iter().flatten().flatten().take(budget)
         {

@@ -152,7 +152,9 @@ pub(crate) fn status(code: Option<u16>) -> anyhow::Result<StatusCode> {
 pub(crate) fn header_map(fields: &Headers) -> anyhow::Result<HeaderMap> {
     let mut headers = HeaderMap::new();
     for (name, Values(values)) in fields {
-        values.iter().try_for_each(|value| append(&mut headers, name, value))?;
+        for value in values {
+            append(&mut headers, name, value)?;
+        }
     }
     Ok(headers)
 }

@@ -61,8 +61,8 @@ impl TryFrom<MockConfig> for Mock {
             Some(MockError::Timeout) => Err(SendError::Timeout),
             Some(MockError::Unreachable) => Err(SendError::Unreachable("mocked as unreachable".into())),
             None => {
-                let (mut headers, body) =
-                    (input::header_map(&config.headers)?, config.body.unwrap_or_default());
+                let mut headers = input::header_map(&config.headers)?;
+                let body = config.body.unwrap_or_default();
                 body.label(&mut headers);
                 Ok((input::status(config.status)?, headers, body.bytes()))
             }

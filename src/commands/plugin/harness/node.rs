@@ -51,8 +51,9 @@ impl NodeHarness {
         live: Vec<String>,
         directory: MockDirectory,
     ) -> anyhow::Result<NodeHarness> {
-        let (mut config, key, mut servers) =
-            (config::confine(file, 0)?, config::random_key(), JoinSet::new());
+        let mut config = config::confine(file, 0)?;
+        let key = config::random_key();
+        let mut servers = JoinSet::new();
         let proxy = &mut config.proxy;
         let keys = proxy.tenants.values_mut().map(|tenant| &mut tenant.auth).chain([&mut proxy.auth]);
         let mut forwards_authorization = false;
@@ -64,12 +65,14 @@ impl NodeHarness {
         }
         // So that a case can set the client's address.
         proxy.trusted_proxies = vec!["127.0.0.1".to_owned()];
-        let (directory, mut backends) = (Arc::new(directory), BTreeMap::new());
+        let directory = Arc::new(directory);
+        let mut backends = BTreeMap::new();
         for plugin in &mut config.plugins {
             plugin.timeout = if plugin.timeout > MIN_TIMEOUT { plugin.timeout } else { MIN_TIMEOUT };
             for (name, backend) in &mut plugin.backends {
                 if !backends.contains_key(name) {
-                    let (directory, own) = (directory.clone(), name.clone());
+                    let directory = directory.clone();
+                    let own = name.clone();
                     let respond = move |request| mock_backend(directory.clone(), own.clone(), request);
                     backends.insert(name.clone(), server::start(&mut servers, respond).await?);
                 }
@@ -81,9 +84,11 @@ impl NodeHarness {
             }
         }
         config.validate().map_err(|invalid| anyhow::anyhow!("{}: {}", invalid.key, invalid.message))?;
-        let (services, mut listeners) = (Arc::<Mutex<Services>>::default(), Vec::new());
+        let services = Arc::<Mutex<Services>>::default();
+        let mut listeners = Vec::new();
         for endpoint in live {
-            let (services, own) = (services.clone(), endpoint.clone());
+            let services = services.clone();
+            let own = endpoint.clone();
             let addr = server::start(&mut servers, move |request| {
                 mock_service(services.clone(), own.clone(), request)
             });
@@ -102,7 +107,8 @@ impl NodeHarness {
             body.restart().finish(None).await.unwrap_or_default().0.concat(),
         )));
         *sent.uri_mut() = format!("http://{}{}", self.local.node.local().proxy, head.target).parse()?;
-        (*sent.method_mut(), *sent.headers_mut()) = (head.method, Arc::unwrap_or_clone(head.headers));
+        *sent.method_mut() = head.method;
+        *sent.headers_mut() = Arc::unwrap_or_clone(head.headers);
         let (tenant, name) = match head.endpoint.as_deref().and_then(|endpoint| endpoint.split_once('/')) {
             Some((tenant, name)) => (Some(tenant), Some(name)),
             None => (head.tenant.as_deref(), head.endpoint.as_deref()),
@@ -172,7 +178,8 @@ async fn mock_service(
     request: http::Request<Incoming>,
 ) -> anyhow::Result<Response<Full<Bytes>>> {
     let (head, body) = request.into_parts();
-    let (target, body) = (head.uri.to_string(), body.collect().await?.to_bytes());
+    let target = head.uri.to_string();
+    let body = body.collect().await?.to_bytes();
     let next = {
         let mut services = services.lock();
         services.received.push(Sent {
@@ -187,7 +194,8 @@ async fn mock_service(
     };
     let Some(ServiceResponse { status, headers, body, .. }) = next else { return Ok(Response::default()) };
     let mut response = Response::new(Full::from(body.finish(None).await.unwrap_or_default().0.concat()));
-    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    *response.status_mut() = status;
+    *response.headers_mut() = headers;
     Ok(response)
 }
 

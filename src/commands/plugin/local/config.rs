@@ -21,7 +21,8 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Config> {
 
 /// Keeps what decides on a request, for a node that listens only on loopback and writes nothing.
 pub(crate) fn confine(file: Config, port: u16) -> anyhow::Result<Config> {
-    let (any, default): (BindAddr, _) = ("127.0.0.1:0".parse()?, ProxyConfig::default());
+    let any: BindAddr = "127.0.0.1:0".parse()?;
+    let default = ProxyConfig::default();
     let mut proxy = ProxyConfig {
         bind_addr: format!("127.0.0.1:{port}").parse()?,
         advertise_addr: default.advertise_addr,
@@ -36,10 +37,14 @@ pub(crate) fn confine(file: Config, port: u16) -> anyhow::Result<Config> {
         ..file.proxy
     };
     for entry in proxy.endpoints.values_mut() {
-        (entry.port, entry.udp, entry.tls) = (None, false, None);
+        entry.port = None;
+        entry.udp = false;
+        entry.tls = None;
     }
     let mut config = Config { proxy, plugins: file.plugins, grace_period: GRACE, ..Config::default() };
-    config.plugins.iter_mut().for_each(|plugin| plugin.wait_until_loaded = true);
+    for plugin in &mut config.plugins {
+        plugin.wait_until_loaded = true;
+    }
     config.upstream.bind_addr = any.clone();
     config.admin.bind_addr = any.clone();
     config.cluster.gossip.bind_addr = Some(any.clone());
@@ -62,7 +67,8 @@ pub(crate) fn sign(key: &str, claims: &Map<String, Value>) -> anyhow::Result<Str
 pub(crate) fn substitute<'c>(config: &'c mut Config, wasm: &Path) -> anyhow::Result<&'c mut PluginConfig> {
     let normal = |name: &str| name.trim_start_matches("builtin:").replace('_', "-");
     let stem = |path: &Path| normal(&path.file_stem().unwrap_or_default().to_string_lossy());
-    let (own, names) = (stem(wasm), Vec::from_iter(config.plugins.iter().map(|plugin| plugin.name.clone())));
+    let own = stem(wasm);
+    let names = Vec::from_iter(config.plugins.iter().map(|plugin| plugin.name.clone()));
     let by_file = || config.plugins.iter().position(|plugin| stem(&plugin.path) == own);
     let at = names.iter().position(|name| normal(name) == own).or_else(by_file).with_context(|| {
         format!(
@@ -71,7 +77,8 @@ pub(crate) fn substitute<'c>(config: &'c mut Config, wasm: &Path) -> anyhow::Res
         )
     })?;
     let plugin = &mut config.plugins[at];
-    (plugin.path, plugin.sha256) = (wasm.to_owned(), String::new());
+    plugin.path = wasm.to_owned();
+    plugin.sha256 = String::new();
     Ok(plugin)
 }
 

@@ -78,7 +78,8 @@ fn dates(key: &str, path: &Path) -> Vec<Finding> {
     let findings = certificates.filter_map(|pem| {
         let certificate = pem.parse_x509().ok()?;
         let validity = certificate.validity();
-        let (from, until) = (validity.not_before, validity.not_after);
+        let from = validity.not_before;
+        let until = validity.not_after;
         let name = format!("the certificate of {} in {}", certificate.subject(), path.display());
         let days = (until.timestamp() - now.timestamp()) / (24 * 3600);
         if now > until {
@@ -110,9 +111,11 @@ mod tests {
             (if days < 0 { now - far } else { now + far }).into()
         };
         let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-        (params.not_before, params.not_after) = (at(days.0), at(days.1));
+        params.not_before = at(days.0);
+        params.not_after = at(days.1);
         let key = KeyPair::generate().unwrap();
-        let (cert, key_file) = (dir.join(format!("{name}.pem")), dir.join(format!("{name}.key")));
+        let cert = dir.join(format!("{name}.pem"));
+        let key_file = dir.join(format!("{name}.key"));
         std::fs::write(&cert, params.self_signed(&key).unwrap().pem()).unwrap();
         std::fs::write(&key_file, key.serialize_pem()).unwrap();
         ServerTlsConfig { cert: Some(cert), key: Some(key_file), client_cas: None }

@@ -14,7 +14,8 @@ pub(super) fn conflicts(ports: &[(String, BindAddr, bool)]) -> Vec<Finding> {
     let mut all = Vec::new();
     for (i, (key, addr, _)) in ports.iter().enumerate().filter(|(_, (_, addr, _))| addr.socket().port() != 0)
     {
-        let (ip, port) = (addr.socket().ip(), addr.socket().port());
+        let ip = addr.socket().ip();
+        let port = addr.socket().port();
         let wildcards = [Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()];
         let overlapping = wildcards.map(Some).into_iter().chain([Some(ip).filter(|ip| !ip.is_unspecified())]);
         if let Some(earlier) = overlapping.filter_map(|ip| first.get(&(port, ip))).min() {

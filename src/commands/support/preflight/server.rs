@@ -82,7 +82,8 @@ impl Preflight {
             None => self.file("proxy.tls.client_cas", proxy.tls.client_cas.clone()),
         }
         for (i, files) in proxy.certificates.iter().enumerate() {
-            let (cert, key) = (Some(files.cert.clone()), Some(files.key.clone()));
+            let cert = Some(files.cert.clone());
+            let key = Some(files.key.clone());
             let tls = ServerTlsConfig { cert, key, client_cas: None };
             self.server_tls.push((format!("proxy.certificates[{i}]"), tls));
         }
@@ -100,7 +101,8 @@ impl Preflight {
         let ip = proxy.ports.bind_ip.parse().unwrap_or_else(|_| proxy.bind_addr.socket().ip());
         for (name, endpoint) in &proxy.endpoints {
             let Some(port) = endpoint.port else { continue };
-            let (key, addr) = (format!("proxy.endpoints.{name}.port"), SocketAddr::new(ip, port));
+            let key = format!("proxy.endpoints.{name}.port");
+            let addr = SocketAddr::new(ip, port);
             if endpoint.udp {
                 self.udp_ports.push((key, addr));
             } else if let Ok(addr) = addr.to_string().parse::<BindAddr>() {
