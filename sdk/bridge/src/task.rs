@@ -85,7 +85,8 @@ impl Task {
             Agent::builder().config(options.config.clone()).trusted_proxies(&options.trusted_proxies);
         if options.has_token_provider {
             // Weak, because `shared` owns the agent through the registration, and the host waits for `events` to close.
-            let (shared, events) = (Arc::downgrade(&self.shared), Arc::downgrade(&self.events));
+            let shared = Arc::downgrade(&self.shared);
+            let events = Arc::downgrade(&self.events);
             builder = builder.token_provider(move || {
                 let state = shared.upgrade().zip(events.upgrade());
                 async move {

@@ -24,7 +24,8 @@ impl Listener {
     #[napi(constructor)]
     pub fn new(call: String) -> napi::Result<Self> {
         let (inner, wakeups) = piko_bridge::Listener::start(&call, Dialect::JavaScript)?;
-        let (events_fd, connections_fd) = (wakeups.events.into_raw_fd(), wakeups.connections.into_raw_fd());
+        let events_fd = wakeups.events.into_raw_fd();
+        let connections_fd = wakeups.connections.into_raw_fd();
         Ok(Listener { inner, events_fd, connections_fd })
     }
 
