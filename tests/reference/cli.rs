@@ -40,7 +40,9 @@ fn add_command(page: &mut Page, path: &[&str], parent_arguments: &[Item]) {
     if path == ["server", "status"] {
         return page.text(&format!("The same as {}.", link_to(&title(&["status"]))));
     }
-    help.about.split("\n\n").for_each(|paragraph| page.text(&prose(paragraph)));
+    for paragraph in help.about.split("\n\n") {
+        page.text(&prose(paragraph));
+    }
     page.preformatted(&help.usage);
     let command_row =
         |item: &Item| [link_to(&title(&[path, &[&item.term]].concat())), prose(&item.description)];
@@ -75,7 +77,10 @@ impl Help {
             let body: Vec<_> =
                 std::iter::from_fn(|| lines.next_if(|line| line.is_empty() || line.starts_with(' ')))
                     .collect();
-            let first = body.first().filter(|_| heading.ends_with(':')).map_or("", |line| line.trim());
+            let first = match body.first() {
+                Some(line) if heading.ends_with(':') => line.trim(),
+                _ => "",
+            };
             if heading == "Arguments:" || first.starts_with('-') {
                 help.arguments.extend(items(&body));
             } else if heading == "Commands:" || is_top_level && help.arguments.is_empty() {

@@ -80,7 +80,8 @@ struct Schema(Value);
 impl Schema {
     /// The section for `object`, followed by all sections nested in it. `defaults` is the parent's default for `object`.
     fn sections(&self, path: String, about: String, object: &Value, defaults: &Value) -> Vec<Section> {
-        let (mut keys, mut nested) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut nested = Vec::new();
         for (name, property) in object["properties"].as_object().unwrap() {
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
             let default = defaults.get(name).unwrap_or(&property["default"]);

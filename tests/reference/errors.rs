@@ -35,7 +35,9 @@ pub(crate) fn page() -> Page {
     page.table(["Area", "Codes"], index);
     for section in SECTIONS {
         page.heading(2, section.title);
-        section.entries.iter().for_each(|entry| add_entry(&mut page, entry));
+        for entry in section.entries {
+            add_entry(&mut page, entry);
+        }
     }
     page.heading(2, "Error pages");
     page.text(ERROR_PAGES);

@@ -84,9 +84,11 @@ impl World {
     }
 
     fn begin(&self, method: &str, action: &str) -> (usize, request::Builder) {
-        let (mut requests, is_forbidden) = (self.service.requests.lock(), action == "forbidden");
+        let mut requests = self.service.requests.lock();
+        let is_forbidden = action == "forbidden";
         requests.push(Record { is_forbidden, ..Record::default() });
-        let (id, endpoint) = (requests.len() - 1, if is_forbidden { "guarded" } else { "app" });
+        let id = requests.len() - 1;
+        let endpoint = if is_forbidden { "guarded" } else { "app" };
         (
             id,
             Request::builder()
@@ -131,7 +133,8 @@ impl World {
     pub(crate) async fn session(self: Arc<Self>, first: usize, interval: f64) {
         let (id, request) = self.begin("GET", "echo");
         let Some(Client { send, mut receive, .. }) = self.upgrade(id, request, "test").await else { return };
-        let (mut sent, mut received) = (first, 0);
+        let mut sent = first;
+        let mut received = 0;
         let sending = async {
             let _ = send.send(pattern(0, first));
             while self.calm.run_until_cancelled(sleep(interval)).await.is_some() {
@@ -198,7 +201,8 @@ impl World {
 
     /// Whether the service has got a datagram since the last call that is still fresh.
     pub(crate) fn has_datagram(&self) -> bool {
-        let (mut sent_at, mut is_fresh) = ([0; 8], false);
+        let mut sent_at = [0; 8];
+        let mut is_fresh = false;
         while self.udp.recv(&mut sent_at).is_ok() {
             is_fresh |= now() - f64::from_be_bytes(sent_at) < PROBE_TIMEOUT;
         }

@@ -86,7 +86,9 @@ impl State {
     }
 
     pub(crate) fn break_all(&self, ends: Ends) {
-        self.connections.iter().for_each(|connection| _ = connection.breaker.send(ends));
+        for connection in &self.connections {
+            let _ = connection.breaker.send(ends);
+        }
     }
 
     pub(crate) fn break_one(&self, ends: Ends, number: usize) {
@@ -96,7 +98,9 @@ impl State {
 
     pub(crate) fn break_node(&self, node: usize) {
         let connections = self.connections.iter().filter(|connection| connection.node() == Some(node));
-        connections.for_each(|connection| _ = connection.breaker.send(Ends::Both));
+        for connection in connections {
+            let _ = connection.breaker.send(Ends::Both);
+        }
     }
 }
 
@@ -122,8 +126,10 @@ impl Network {
             retransmission *= 2.0;
         }
         tokio::time::sleep(2 * self.latency()).await;
-        let ((io, line), (breaker, broken)) = (duplex(SEGMENT), mpsc::unbounded_channel());
-        let (socket, state) = (Socket { io, worker: None, open: Arc::default() }, &mut *self.state.lock());
+        let (io, line) = duplex(SEGMENT);
+        let (breaker, broken) = mpsc::unbounded_channel();
+        let socket = Socket { io, worker: None, open: Arc::default() };
+        let state = &mut *self.state.lock();
         tokio::spawn(self.clone().carry(state.connections.len(), line, broken));
         state.connections.push(Connection { breaker, at_agent: Arc::downgrade(&socket.open), at_node: None });
         let [open, _] = state.open();
@@ -141,7 +147,8 @@ impl Network {
 
     /// Connects to the node whose turn it is. A connection counts against the limit until that node closes it.
     fn balance(&self, number: usize) -> Option<DuplexStream> {
-        let (state, nodes) = (&mut *self.state.lock(), self.nodes.lock());
+        let state = &mut *self.state.lock();
+        let nodes = self.nodes.lock();
         if self.scenario.limit.is_some_and(|limit| state.open()[1] >= limit) {
             return None;
         }
@@ -179,7 +186,8 @@ impl Network {
             sleep(5.0).await;
         }
         let Some(mut node) = self.balance(number) else { return debug!(number, "connection refused") };
-        let ((from_agent, to_agent), (from_node, to_node)) = (split(&mut agent), split(&mut node));
+        let (from_agent, to_agent) = split(&mut agent);
+        let (from_node, to_node) = split(&mut node);
         let ends = tokio::select! {
             biased;
             Some(ends) = broken.recv() => {
@@ -218,7 +226,8 @@ impl Network {
             }
         };
         let deliver = async {
-            let (mut silences, mut free_at) = (self.silences.subscribe(), Instant::now());
+            let mut silences = self.silences.subscribe();
+            let mut free_at = Instant::now();
             loop {
                 let (due, segment) = queued.recv().await.unwrap();
                 sleep_until(free_at.max(due) + self.duration(segment.len())).await;
@@ -245,9 +254,11 @@ impl Network {
 
     fn filter(&self, segment: &[u8]) -> Option<Ends> {
         let state = &mut *self.state.lock();
-        let has_bytes =
-            || segment.contains(&BLOCKED) && segment.windows(8).any(|bytes| bytes == [BLOCKED; 8]);
-        let (ends, messages) = state.filter.filter(|_| has_bytes())?;
+        let (ends, messages) = state.filter?;
+        let has_bytes = segment.contains(&BLOCKED) && segment.windows(8).any(|bytes| bytes == [BLOCKED; 8]);
+        if !has_bytes {
+            return None;
+        }
         state.blocked += 1;
         check(
             3,
@@ -261,7 +272,9 @@ impl Network {
 impl Socket {
     /// The task that uses a node's socket runs on its worker.
     fn io(&mut self) -> Pin<&mut DuplexStream> {
-        self.worker.into_iter().for_each(piko_gateway::workers::set_current);
+        if let Some(worker) = self.worker {
+            piko_gateway::workers::set_current(worker);
+        }
         Pin::new(&mut self.io)
     }
 }
@@ -296,5 +309,8 @@ impl AsyncWrite for Socket {
 /// The 101 at the start of a segment. A node writes it to an idle socket, so it travels in a packet of its own.
 fn response_head(segment: &[u8]) -> &[u8] {
     let end = segment.windows(4).position(|bytes| bytes == b"\r\n\r\n");
-    end.filter(|_| segment.starts_with(b"HTTP/1.1 101")).map_or(&[], |end| &segment[..end + 4])
+    match end {
+        Some(end) if segment.starts_with(b"HTTP/1.1 101") => &segment[..end + 4],
+        _ => &[],
+    }
 }

@@ -147,9 +147,11 @@ async fn connect(world: &Arc<World>) {
 
 /// Injects the faults, and measures the recovery.
 async fn suffer(world: &Arc<World>, mode: Mode) -> Outcome {
-    let (failed_at, mut probes, mut faults) =
-        (Arc::new(Mutex::new([0.0; 2])), JoinSet::new(), JoinSet::new());
-    let (mut ended_at, mut tunnels) = (0.0, Vec::new());
+    let failed_at = Arc::new(Mutex::new([0.0; 2]));
+    let mut probes = JoinSet::new();
+    let mut faults = JoinSet::new();
+    let mut ended_at = 0.0;
+    let mut tunnels = Vec::new();
     let failures = Arc::<Mutex<Vec<Failure>>>::default();
     let history = Arc::<Mutex<TunnelHistory>>::default();
     if let Some(interval) = world.scenario.load_interval {
@@ -192,7 +194,8 @@ async fn suffer(world: &Arc<World>, mode: Mode) -> Outcome {
         tunnels.push(total(world, SimulatedNode::tunnels));
         began_at.get_or_insert_with(now);
         info!("FAULT {fault:?}");
-        let (world, is_survivable) = (world.clone(), world.scenario.is_survivable);
+        let is_survivable = world.scenario.is_survivable;
+        let world = world.clone();
         if !is_quiet {
             write(&world);
         }
@@ -281,8 +284,9 @@ async fn probe(world: Arc<World>, failed_at: Arc<Mutex<[f64; 2]>>) {
         }
         let tunnels = total(&world, SimulatedNode::tunnels);
         check(5, tunnels <= MAX_TUNNELS, format_args!("{tunnels} tunnels"));
-        let (request, failed_at, began) =
-            (world.clone().request("GET", "probe", Bytes::new(), PROBE_TIMEOUT), failed_at.clone(), now());
+        let request = world.clone().request("GET", "probe", Bytes::new(), PROBE_TIMEOUT);
+        let failed_at = failed_at.clone();
+        let began = now();
         world.clients.spawn(async move {
             if !request.await {
                 let last = &mut failed_at.lock()[0];

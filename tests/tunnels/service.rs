@@ -46,7 +46,9 @@ impl Service {
                 }
             }
             let words: Vec<_> = head.splitn(5, [' ', '/']).collect();
-            let (method, action, id) = (words[0], words[2], words[3].parse().unwrap());
+            let method = words[0];
+            let action = words[2];
+            let id = words[3].parse().unwrap();
             self.started(method, id);
             match action {
                 "echo" => {

@@ -53,7 +53,8 @@ pub(crate) fn check(rule: u8, holds: bool, otherwise: std::fmt::Arguments<'_>) {
 
 /// The violation, and the lines that lead to it.
 pub(crate) fn finish() -> (Option<String>, String) {
-    let (lines, (violation, end)) = (LINES.lock(), VIOLATION.get().cloned().unzip());
+    let lines = LINES.lock();
+    let (violation, end) = VIOLATION.get().cloned().unzip();
     let end = end.unwrap_or(lines.len());
     let start = if std::env::var("TUNNEL_LOG").is_ok() { 0 } else { end.saturating_sub(SHORT_TRACE) };
     (violation, lines[start..end].concat())

@@ -110,7 +110,9 @@ impl World {
         let node = SimulatedNode::start(serde_json::from_value(config).unwrap(), addr, self.mesh.clone())
             .await
             .unwrap();
-        (0..self.state.lock().token_id).for_each(|id| node.revoke(id.to_string()));
+        for id in 0..self.state.lock().token_id {
+            node.revoke(id.to_string());
+        }
         self.nodes.lock()[number] = Some(node);
         sleep(seconds).await;
         self.on_node(number, SimulatedNode::join);
@@ -144,17 +146,17 @@ impl World {
     }
 
     async fn token(self: Arc<Self>, site: Site) -> Result<String, String> {
-        let (mut id, mut lifetime) = (u32::MAX, 3600);
+        let mut id = u32::MAX;
+        let mut lifetime = 3600;
         if site == Site::Main {
             if now() < self.state.lock().tokens_hang_until {
                 return std::future::pending().await;
             }
-            (id, lifetime) = (self.state.lock().token_id, self.scenario.token_lifetime);
+            id = self.state.lock().token_id;
+            lifetime = self.scenario.token_lifetime;
         }
-        let (exp, piko) = (
-            UNIX_EPOCH.elapsed().unwrap().as_secs() + lifetime,
-            json!({"endpoints": ["app", "udp", "guarded", "clone"]}),
-        );
+        let exp = UNIX_EPOCH.elapsed().unwrap().as_secs() + lifetime;
+        let piko = json!({"endpoints": ["app", "udp", "guarded", "clone"]});
         let claims = json!({"sub": "site", "jti": id.to_string(), "exp": exp, "piko": piko});
         Ok(jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(KEY.as_bytes()))
             .unwrap())
@@ -162,7 +164,8 @@ impl World {
 
     pub(crate) fn start_agent(self: &Arc<Self>, site: Site) {
         let network = if site == Site::Main { &self.network } else { &self.sound }.clone();
-        let (world, (server, mut connections)) = (self.clone(), tokio::sync::mpsc::channel(16));
+        let world = self.clone();
+        let (server, mut connections) = tokio::sync::mpsc::channel(16);
         let agent = Agent::simulated(
             &self.agent_config(site),
             (site == Site::Standby).into(),
@@ -170,7 +173,8 @@ impl World {
             Arc::new(move || world.clone().token(site).boxed()),
             server,
         );
-        let (agent, world) = (agent.unwrap(), self.clone());
+        let agent = agent.unwrap();
+        let world = self.clone();
         let reconciler = agent.reconciler();
         let shutdown = self.shutdown.child_token();
         let signal = shutdown.clone();
@@ -247,7 +251,8 @@ impl World {
 
     /// Returns when the fault is over. Its `number` selects a node or a connection.
     pub(crate) async fn inject(self: Arc<Self>, fault: Fault, number: usize) {
-        let (node, line) = (number % self.scenario.nodes, &self.network.state);
+        let node = number % self.scenario.nodes;
+        let line = &self.network.state;
         let break_for = async |ends, seconds: u64| {
             line.lock().break_all(ends);
             sleep(seconds as f64).await;
@@ -292,11 +297,9 @@ impl World {
                     }
                     self.state.lock().is_guarded = true;
                     let config = self.agent_config(Site::Main);
-                    self.state
-                        .lock()
-                        .agent
-                        .iter()
-                        .for_each(|agent| drop(agent.reconciler.reload(&config).unwrap()));
+                    if let Some(agent) = &self.state.lock().agent {
+                        agent.reconciler.reload(&config).unwrap();
+                    }
                     for method in ["POST", "POST", "GET", "GET"].repeat(3) {
                         sleep(0.4).await;
                         self.clients.spawn(self.clone().request(method, "forbidden", Bytes::new(), 20.0));
@@ -325,7 +328,9 @@ impl World {
             }
             Fault::Revoke => {
                 let id = &mut self.state.lock().token_id;
-                self.nodes.lock().iter().flatten().for_each(|node| node.revoke(id.to_string()));
+                for node in self.nodes.lock().iter().flatten() {
+                    node.revoke(id.to_string());
+                }
                 *id += 1;
             }
             Fault::RestartNode(seconds) => {

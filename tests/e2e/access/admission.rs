@@ -74,11 +74,13 @@ fn table() -> Vec<(&'static str, &'static str, &'static str, Value, &'static str
 async fn the_nodes_explain_and_config_test_agree() {
     let cluster = PolicyCluster::start(2, &ENDPOINTS, config()).await;
     cluster.nodes[1].routes("open", 200).await;
-    let (server, mut cases) = (format!("--server.url=http://{}", cluster.nodes[0].admin), Vec::new());
+    let server = format!("--server.url=http://{}", cluster.nodes[0].admin);
+    let mut cases = Vec::new();
     for (request, client, header, claims, expected) in table() {
         let (method, url) = request.split_once(' ').unwrap();
         let (host, path) = url.split_at(url.find('/').unwrap());
-        let (header, token) = (header.split_once(": "), claims.is_object().then(|| bearer(claims.clone())));
+        let header = header.split_once(": ");
+        let token = claims.is_object().then(|| bearer(claims.clone()));
         let mut headers = vec![("host", host), ("x-forwarded-for", client)];
         headers.extend(header.into_iter().chain(token.as_deref().map(|token| ("authorization", token))));
         for node in &cluster.nodes {
@@ -113,8 +115,13 @@ async fn the_nodes_explain_and_config_test_agree() {
             None => json!({ "status": expected.parse::<u16>().unwrap() }),
         };
         let mut case = json!({ "request": format!("{method} {url}"), "client_ip": client, "expect": expect });
-        header.iter().for_each(|(name, value)| case["headers"] = json!({ *name: value }));
-        token.iter().for_each(|_| (case["via"], case["claims"]) = (json!("token"), claims.clone()));
+        if let Some((name, value)) = header {
+            case["headers"] = json!({ name: value });
+        }
+        if token.is_some() {
+            case["via"] = json!("token");
+            case["claims"] = claims.clone();
+        }
         cases.push(case);
     }
     let file = cluster.file().with_file_name("cases.yaml");
@@ -190,7 +197,8 @@ async fn a_plugin_does_not_send_tcp_past_http_guards_to_a_go_agent() {
         }),
     )
     .await;
-    let (node, service) = (&cluster.nodes[0], cluster.service("app").addr);
+    let node = &cluster.nodes[0];
+    let service = cluster.service("app").addr;
     let _agents = (listen(node, "back", service).await, listen(node, "chosen", service).await);
     for node in &cluster.nodes {
         node.routes("back", 200).await;
@@ -216,7 +224,8 @@ async fn tcp_reaches_the_target_of_a_plugin_only_where_direct_http_does() {
         }),
     )
     .await;
-    let (node, service) = (&cluster.nodes[0], cluster.service("app").addr);
+    let node = &cluster.nodes[0];
+    let service = cluster.service("app").addr;
     for (name, is_open) in [("open", true), ("hidden", false), ("watched", false)] {
         let _agent = listen(node, name, service).await;
         let reroute = format!("set-endpoint {name}");

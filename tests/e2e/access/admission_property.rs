@@ -131,10 +131,12 @@ async fn decide(node: &Node, request: &Request) -> Result<String, u16> {
 
 fn simulate(simulator: &Simulator, request: &Request) -> Result<String, u16> {
     let mut simulated = SimulatedRequest::default();
-    (simulated.tcp, simulated.client_ip) = (request.protocol == Protocol::Tcp, request.client.parse().ok());
+    simulated.tcp = request.protocol == Protocol::Tcp;
+    simulated.client_ip = request.client.parse().ok();
     let is_named = request.by_header || simulated.tcp;
     simulated.host = Some(format!("{}.example.com", if is_named { "other" } else { request.name }));
-    (simulated.method, simulated.path) = (Some(request.method.into()), Some(request.path.into()));
+    simulated.method = Some(request.method.into());
+    simulated.path = Some(request.path.into());
     let verdict = simulator.check(is_named.then_some(request.name), &simulated).unwrap();
     match (verdict.status, verdict.endpoint) {
         (Some(status), _) => Err(status),
@@ -181,7 +183,8 @@ async fn the_decision_is_the_same_everywhere_and_a_guard_never_allows_more() {
     let _tcp = cluster.listen(&format!("tcp db {service}")).await;
     let _lan = cluster.listen(&format!("http lan {service} --allow-ip {LAN}")).await;
     cluster.nodes[1].routes("shop", 200).await;
-    let (mut served, mut closed) = (0, 0);
+    let mut served = 0;
+    let mut closed = 0;
     for _ in 0..ROUNDS {
         let requests: Vec<_> = (0..REQUESTS).map(|_| random_request(&mut rng)).collect();
         let config = random_config(&mut rng);

@@ -14,7 +14,8 @@ use crate::piko;
 async fn dialing_by_name_is_closed_on_every_node_and_a_rule_opens_it() {
     let config =
         "proxy: {anonymous_forward: false, endpoints: {open: {access: {any_of: [{ips: [127.0.0.0/8]}]}}}}";
-    let (dir, service) = (WorkDir::with(&[("a.yaml", config)]), Service::start("db").await);
+    let dir = WorkDir::with(&[("a.yaml", config)]);
+    let service = Service::start("db").await;
     let nodes =
         cluster(piko(), 2, &[&format!("--config.path={}", dir.path().join("a.yaml").display())]).await;
     let _agents = ["db", "open"].map(|name| {

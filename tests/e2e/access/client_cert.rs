@@ -26,7 +26,8 @@ fn params(name: &str) -> CertificateParams {
 
 /// Returns a CA and its certificate.
 fn authority(name: &str, parent: Option<&Issuer<'static, KeyPair>>) -> (Issuer<'static, KeyPair>, String) {
-    let (mut params, key) = (params(name), KeyPair::generate().unwrap());
+    let mut params = params(name);
+    let key = KeyPair::generate().unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let cert = match parent {
         Some(parent) => params.signed_by(&key, parent),
@@ -84,7 +85,8 @@ async fn each_endpoint_verifies_certificates_against_its_own_cas() {
             .unwrap();
         client(&files, Some(&files.path("identity")))
     };
-    let (mut expired, mut server_only) = (params("sensor-2"), params("sensor-3"));
+    let mut expired = params("sensor-2");
+    let mut server_only = params("sensor-3");
     expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
     server_only.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let [sensor, camera, expired, server_only] =
@@ -93,7 +95,8 @@ async fn each_endpoint_verifies_certificates_against_its_own_cas() {
 
     let file = files.path("server.yaml");
     std::fs::write(&file, "proxy: {endpoints: {}}").unwrap();
-    let (cert, key) = (files.flag("proxy.tls.cert", "cert"), files.flag("proxy.tls.key", "key"));
+    let cert = files.flag("proxy.tls.cert", "cert");
+    let key = files.flag("proxy.tls.key", "key");
     let node = Node::start(piko(), &[], &[&cert, &key, &files.flag("config.path", "server.yaml")]);
     node.ready().await;
     let service = Service::start("one").await;
@@ -110,7 +113,8 @@ async fn each_endpoint_verifies_certificates_against_its_own_cas() {
                 ca.display()
             )
         };
-        let (fleet, partner) = (method(fleet_ca, ""), method("stranger", ""));
+        let fleet = method(fleet_ca, "");
+        let partner = method("stranger", "");
         let sensors = method("devices", "'sensor-*.devices.example.com'");
         let config =
             format!("proxy: {{endpoints: {{fleet: {fleet}, sensors: {sensors}, partner: {partner}}}}}");

@@ -28,7 +28,9 @@ fn refusal(node: &Node, args: &[&str]) -> String {
 
 #[tokio::test]
 async fn prefix_grants_names_within_one_label() {
-    let (node, service, dir) = (node().await, Service::start("one").await, tempfile::tempdir().unwrap());
+    let node = node().await;
+    let service = Service::start("one").await;
+    let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("key");
     std::fs::write(&key, KEY).unwrap();
     let issue = |grant: &str| run(piko(), &["token", "new", "-k", key.to_str().unwrap(), "-e", grant]);
@@ -56,7 +58,8 @@ async fn only_the_exact_object_is_a_prefix() {
 
 #[tokio::test]
 async fn refused_listener_is_named_and_the_others_are_served() {
-    let (node, service) = (node().await, Service::start("one").await);
+    let node = node().await;
+    let service = Service::start("one").await;
     let flag = token_flag(&json!(["app", {"prefix": "dev-"}]));
     let expected = "endpoint not permitted: blog; the token permits app, dev-*";
     let output = refusal(&node, &["--endpoints=blog/127.0.0.1:1,wiki/127.0.0.1:1", &flag]);
@@ -84,7 +87,8 @@ async fn omitted_name_comes_from_the_token() {
     assert!(output.contains("permits web, ssh") && output.contains("name an endpoint"), "{output}");
     let open = Node::start(piko(), &[], &[]);
     open.ready().await;
-    let (url, flag) = (format!("--connect.url=http://{}", open.upstream), token_flag(&json!(["web", "ssh"])));
+    let url = format!("--connect.url=http://{}", open.upstream);
+    let flag = token_flag(&json!(["web", "ssh"]));
     let _agent =
         Program::start(piko(), &["agent", "http", &free_addr().to_string(), &url, &flag].map(str::to_owned));
     open.upstreams(1).await;

@@ -28,7 +28,8 @@ pub(crate) struct Setup {
 
 /// `shop` and `admin` use the shared callback, `wiki` and `both` their own, and `open` has no policy.
 pub(crate) async fn setup(nodes: usize) -> Setup {
-    let (provider, service) = (Provider::start().await, Service::start("app").await);
+    let provider = Provider::start().await;
+    let service = Service::start("app").await;
     let issuer = format!("http://{}", provider.addr);
     let own = json!({ "issuer": issuer, "client_id": "piko", "client_secret": CLIENT_SECRET });
     let mut shared = own.clone();
@@ -85,12 +86,14 @@ impl<'a> Browser<'a> {
 
     pub(crate) async fn get(&mut self, url: &str, headers: &[(&str, &str)]) -> HttpResponse {
         let url = Url::parse(url).unwrap();
-        let (host, target) = (url.host_str().unwrap(), &url[Position::BeforePath..]);
+        let host = url.host_str().unwrap();
+        let target = &url[Position::BeforePath..];
         if host == "127.0.0.1" {
             return get(self.setup.provider.addr, target, &[]).await.unwrap();
         }
         self.requests += 1;
-        let (node, cookie) = (&self.setup.nodes[self.requests % self.setup.nodes.len()], self.cookie(host));
+        let node = &self.setup.nodes[self.requests % self.setup.nodes.len()];
+        let cookie = self.cookie(host);
         let headers = [&[("host", host), ("cookie", cookie.as_str())], headers].concat();
         let response = get(node.proxy, target, &headers).await.unwrap();
         for cookie in response.headers.get_all("set-cookie") {
@@ -123,7 +126,8 @@ impl<'a> Browser<'a> {
 
 /// Starts an agent at the first node, and waits until every node asks for a login.
 async fn listen(setup: &Setup, name: &str, flags: &str) -> Program {
-    let (service, upstream) = (setup._service.addr, setup.nodes[0].upstream);
+    let service = setup._service.addr;
+    let upstream = setup.nodes[0].upstream;
     let args =
         format!("agent http {name} {service} {flags} --connect.url=http://{upstream} --inspect.disable");
     let agent = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
@@ -262,7 +266,8 @@ async fn a_refresh_is_shared_and_renews_the_claims() {
 #[tokio::test]
 async fn tabs_reopened_callbacks_and_long_links_reach_their_page() {
     let setup = setup(1).await;
-    let (mut browser, mut second_tab) = (Browser::new(&setup), Browser::new(&setup));
+    let mut browser = Browser::new(&setup);
+    let mut second_tab = Browser::new(&setup);
     let first = browser.follow("http://wiki.example.com/one", 2).await;
     let second = second_tab.follow("http://wiki.example.com/two", 2).await;
     browser.cookies.extend(second_tab.cookies);
@@ -314,7 +319,8 @@ async fn a_login_that_cannot_start_is_logged_with_the_id_on_the_page() {
 async fn a_rotating_refresh_token_is_presented_once_by_the_whole_cluster() {
     let setup = setup(3).await;
     let _agent = listen(&setup, "both", "--login own").await;
-    let (state, mut browser) = (&setup.provider.state, Browser::new(&setup));
+    let state = &setup.provider.state;
+    let mut browser = Browser::new(&setup);
     state.lock().expires_in = 1;
     let url = browser.follow("http://both.example.com/", 3).await;
     state.lock().expires_in = 3600;
@@ -335,7 +341,8 @@ async fn a_rotating_refresh_token_is_presented_once_by_the_whole_cluster() {
 #[tokio::test]
 async fn a_userinfo_outage_denies_requests_and_keeps_the_rotated_token() {
     let setup = setup(1).await;
-    let (state, mut browser) = (&setup.provider.state, Browser::new(&setup));
+    let state = &setup.provider.state;
+    let mut browser = Browser::new(&setup);
     state.lock().expires_in = 1;
     browser.follow(SHOP, 4).await;
     state.lock().is_throttled = true;

@@ -48,7 +48,8 @@ impl GitHub {
             "/login/oauth/authorize" => {
                 assert_eq!(params["scope"], "read:org user:email");
                 let code = self.code.insert(rand::random::<u64>().to_string());
-                let (callback, state) = (&params["redirect_uri"], &params["state"]);
+                let callback = &params["redirect_uri"];
+                let state = &params["state"];
                 response = response.header("location", format!("{callback}?code={code}&state={state}"));
                 (302u16, json!({}))
             }

@@ -109,7 +109,8 @@ async fn github_setup(nodes: usize) -> Setup {
 #[tokio::test]
 async fn an_expiring_github_token_is_refreshed_also_across_an_outage() {
     let setup = github_setup(2).await;
-    let (state, browser) = (&setup.provider.state, tokio::sync::Mutex::new(Browser::new(&setup)));
+    let state = &setup.provider.state;
+    let browser = tokio::sync::Mutex::new(Browser::new(&setup));
     state.lock().github.expires_in = Some(1);
     browser.lock().await.follow(SHOP, 3).await;
     for (error, expected) in [(Some((502, vec![], "Server Error")), 503), (None, 200)] {
@@ -173,8 +174,8 @@ async fn doctor_checks_discovery_and_prints_the_callback() {
         proxy["domains"] = json!(["localhost"]);
     })
     .await;
-    let (config, admin) =
-        (setup.file.display().to_string(), format!("--admin.bind-addr={}", setup.nodes[0].admin));
+    let config = setup.file.display().to_string();
+    let admin = format!("--admin.bind-addr={}", setup.nodes[0].admin);
     let doctor = move || run(piko(), &["doctor", "server", "--config.path", &config, &admin]);
     let report = String::from_utf8(tokio::task::spawn_blocking(doctor).await.unwrap().stdout).unwrap();
     let line =
@@ -188,7 +189,8 @@ async fn doctor_checks_discovery_and_prints_the_callback() {
 
 #[tokio::test]
 async fn a_fallback_renews_the_cookie_even_if_it_is_denied() {
-    let (setup, url) = (setup(1).await, "http://open.example.com/");
+    let setup = setup(1).await;
+    let url = "http://open.example.com/";
     let probe = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/probe.wasm");
     let plugins = json!([{ "name": "probe", "path": probe, "timeout": "5s", "endpoints": ["open"] }]);
     reload_file(&setup, |config| config["plugins"] = plugins).await;

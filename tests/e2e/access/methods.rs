@@ -38,7 +38,8 @@ impl Site {
     /// In `config`, `USERS` stands for an htpasswd file with Alice and Bob, and `SECRET` for the key of [`bearer`].
     pub(crate) async fn start(nodes: usize, endpoints: &[&str], config: &str) -> Site {
         let dir = tempfile::tempdir().unwrap();
-        let (users, file) = (dir.path().join("users"), dir.path().join("server.yaml"));
+        let users = dir.path().join("users");
+        let file = dir.path().join("server.yaml");
         std::fs::write(&users, format!("\u{feff}{ALICE}\r\n{BOB}\r\n")).unwrap();
         let config = config.replace("SECRET", KEY).replace("USERS", users.to_str().unwrap());
         std::fs::write(&file, config).unwrap();
@@ -169,7 +170,8 @@ proxy:
     hr-payroll: {access: {any_of: [{ips: [10.8.0.0/16]}]}}
 "#;
     let site = Site::start(2, &["shop", "hr-payroll", "other"], config).await;
-    let (alice, vpn) = (basic("alice:wonderland"), (FORWARDED_FOR, "10.8.0.1"));
+    let alice = basic("alice:wonderland");
+    let vpn = (FORWARDED_FOR, "10.8.0.1");
     let forged = [("x-piko-auth-user", "root"), ("connection", "x-piko-auth-user")];
     let seen = site.allowed("shop", &[("authorization", &alice), forged[0], forged[1]]).await;
     assert_eq!(seen["x-piko-auth-method"], json!(["basic_auth"]));
@@ -231,7 +233,8 @@ proxy:
     db-office: {access: {allow_ips: [10.0.0.0/8]}}
 "#;
     let site = Site::start(2, &["shop"], config).await;
-    let (proxy, alice) = (site.entry().proxy, basic("alice:wonderland"));
+    let proxy = site.entry().proxy;
+    let alice = basic("alice:wonderland");
     site.allowed("shop", &[("authorization", &alice)]).await;
 
     let websocket = async |authorization: &str| {
@@ -273,7 +276,8 @@ proxy:
 async fn reload_reads_the_htpasswd_file_unless_it_is_invalid() {
     let config = "proxy: {endpoints: {shop: {access: {any_of: [{basic_auth: {file: 'USERS'}}]}}}}";
     let site = Site::start(1, &["shop"], config).await;
-    let (alice, bob) = (basic("alice:wonderland"), basic("bob:password"));
+    let alice = basic("alice:wonderland");
+    let bob = basic("bob:password");
     let reload = |users: &str| {
         std::fs::write(site.dir.path().join("users"), users).unwrap();
         site.entry().program.signal("HUP");
@@ -302,7 +306,8 @@ async fn reload_reads_the_htpasswd_file_unless_it_is_invalid() {
 async fn a_public_route_withholds_only_the_passwords_of_known_users() {
     let config = "proxy: {endpoints: {shop: {access: {any_of: [{basic_auth: {file: USERS}}]}, routes: [{path: /, public: true}]}}}";
     let site = Site::start(1, &["shop"], config).await;
-    let (known, other) = (basic("alice:wonderland"), basic("webhook:secret"));
+    let known = basic("alice:wonderland");
+    let other = basic("webhook:secret");
     assert!(site.allowed("shop", &[("authorization", &known)]).await["authorization"].is_null());
     assert_eq!(site.allowed("shop", &[("authorization", &other)]).await["authorization"], json!([other]));
 }

@@ -24,7 +24,8 @@ async fn handshake(node: &Node, token: &str, headers: HeaderMap) -> Result<(Gree
          x-piko-resumable: 1\r\nauthorization: Bearer {token}\r\n"
     );
     request.extend(headers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().unwrap())));
-    let (mut io, mut head) = (TcpStream::connect(node.upstream).await.unwrap(), String::new());
+    let mut io = TcpStream::connect(node.upstream).await.unwrap();
+    let mut head = String::new();
     io.write_all((request + "\r\n").as_bytes()).await.unwrap();
     while !head.ends_with("\r\n\r\n") {
         head.push(within("the response", io.read_u8()).await.unwrap().into());

@@ -48,7 +48,8 @@ impl Setup {
 
     /// Issues a token for the endpoint `web` into the file `name`.
     fn issue(&self, name: &str, subject: &str) -> String {
-        let (key, out) = (self.path("key"), self.path(name));
+        let key = self.path("key");
+        let out = self.path(name);
         let args = ["token", "new", "-k", &key, "-e", "web", "--subject", subject, "--out", &out];
         assert!(run(piko(), &args).status.success());
         std::fs::read_to_string(out).unwrap().trim().to_owned()
@@ -67,7 +68,8 @@ impl Setup {
 
     /// Runs `piko token` against a node's admin port.
     fn token(&self, node: &Node, args: &[&str]) -> Output {
-        let (url, admin) = (format!("--server.url=http://{}", node.admin), self.path("admin"));
+        let url = format!("--server.url=http://{}", node.admin);
+        let admin = self.path("admin");
         let args: Vec<&str> = ["token"].iter().chain(args).copied().collect();
         run(piko(), &[&args[..], &[url.as_str(), "--token-file", admin.as_str()]].concat())
     }
@@ -113,7 +115,8 @@ async fn commands_and_status_name_an_unreachable_node() {
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stdout).contains("on 1 of 2 nodes"), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("second did not confirm"), "{output:?}");
-    let (url, token) = (format!("--server.url=http://{}", first.admin), setup.path("admin"));
+    let url = format!("--server.url=http://{}", first.admin);
+    let token = setup.path("admin");
     for (command, code) in [(&["status", "config"][..], 1), (&["agents"], 0), (&["events"], 0)] {
         let output = run(piko(), &[command, &[&url, "--token-file", &token]].concat());
         assert_eq!(output.status.code(), Some(code), "{output:?}");
@@ -125,7 +128,8 @@ async fn commands_and_status_name_an_unreachable_node() {
 /// Nobody can dial the oldest node, so there is no detour either.
 #[tokio::test]
 async fn any_synchronized_node_provides_the_revocations() {
-    let (setup, peer) = (Setup::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let setup = Setup::new();
+    let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let advertise = format!("--cluster.peer.advertise-addr={}", peer.local_addr().unwrap());
     let first = setup.node(None, &[SECRET, &advertise]);
     ready(&first).await;
@@ -156,7 +160,8 @@ async fn revocation_reaches_every_node_and_survives_restarts() {
     ready(&first).await;
     let mut second = setup.node(Some(&first), &[SECRET, &setup.data_dir("second")]);
     ready(&second).await;
-    let (device, client) = (setup.issue("device", "device-1"), setup.issue("client", "client-1"));
+    let device = setup.issue("device", "device-1");
+    let client = setup.issue("client", "client-1");
     let service = Service::start("one").await;
     let token_file = format!("--connect.token-file={}", setup.path("device"));
     let agent = agent(piko(), second.upstream, &format!("web/{}", service.addr), &[&token_file]);
@@ -243,7 +248,8 @@ async fn echoes(stream: &mut TcpStream) -> bool {
 
 #[tokio::test]
 async fn revocation_closes_the_connections_of_a_client_on_every_node() {
-    let (setup, service) = (Setup::new(), Service::start("one").await);
+    let setup = Setup::new();
+    let service = Service::start("one").await;
     let near = setup.node(None, &[SECRET]);
     let far = setup.node(Some(&near), &[SECRET]);
     ready(&near).await;
@@ -264,8 +270,8 @@ async fn revocation_closes_the_connections_of_a_client_on_every_node() {
         eventually("the request arrives", || async { (service.served() > served).then_some(()) }).await;
         stream
     };
-    let (revoked, other) =
-        ([hold(&near, token(1)).await, hold(&far, token(1)).await], hold(&far, token(2)).await);
+    let revoked = [hold(&near, token(1)).await, hold(&far, token(1)).await];
+    let other = hold(&far, token(2)).await;
     setup.write("client", &token(1));
     let output = setup.token(&near, &["revoke", &setup.path("client")]);
     assert!(output.status.success(), "{output:?}");
@@ -301,7 +307,8 @@ async fn tcp_connection_outlives_a_renewed_token() {
     };
     let first_expiry = now() + 8;
     write_token("first", "db", first_expiry);
-    let (url, token_file) = (format!("http://{}", node.upstream), setup.path("agent"));
+    let url = format!("http://{}", node.upstream);
+    let token_file = setup.path("agent");
     let args = ["agent", "tcp", "db", &addr, "--connect.url", &url, "--connect.token-file", &token_file];
     let agent = Program::start(piko(), &args.map(str::to_owned));
     let mut stream = eventually("the endpoint accepts connections", || async {
@@ -339,7 +346,8 @@ async fn token_as_an_argument_is_rejected_and_not_printed() {
 
 #[tokio::test]
 async fn a_tenant_is_blocked_until_lifted_and_the_command_reports_what_it_closed() {
-    let (setup, service) = (Setup::new(), Service::start("one").await);
+    let setup = Setup::new();
+    let service = Service::start("one").await;
     let mut near = setup.node(None, &[SECRET, &setup.data_dir("near")]);
     let mut far = setup.node(Some(&near), &[SECRET]);
     ready(&near).await;
@@ -350,7 +358,8 @@ async fn a_tenant_is_blocked_until_lifted_and_the_command_reports_what_it_closed
     let revoke = |node: &Node, args: &[&str]| {
         String::from_utf8(setup.token(node, &[&["revoke"], args].concat()).stdout).unwrap()
     };
-    let (old, other) = (issue("acme"), issue("globex"));
+    let old = issue("acme");
+    let other = issue("globex");
     let _agent = agent(piko(), far.upstream, &format!("web/{}", service.addr), &["--connect.token", &old]);
     eventually("the agent is reachable", || async { (request(&near, &old).await.0 == 200).then_some(()) })
         .await;

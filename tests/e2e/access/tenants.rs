@@ -21,7 +21,9 @@ const OWN: &str = "the-own-clients-secret-of-32-bytes";
 
 fn shop(more: Value) -> Value {
     let mut piko = json!({ "endpoints": ["shop"] });
-    more.as_object().unwrap().iter().for_each(|(name, value)| piko[name] = value.clone());
+    for (name, value) in more.as_object().unwrap() {
+        piko[name] = value.clone();
+    }
     json!({ "piko": piko })
 }
 
@@ -60,9 +62,11 @@ async fn request(node: &Node, secret: &str, claims: Value, headers: &[(&str, &st
 async fn tenants_with_the_same_endpoint_name_are_isolated() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = cluster(piko(), 2, &[&config(dir.path())]).await;
-    let (of_acme, of_other) = (Service::start("acme").await, Service::start("other").await);
+    let of_acme = Service::start("acme").await;
+    let of_other = Service::start("other").await;
     let listen = |node: &Node, tenant: &str, secret: &str, service: &Service| {
-        let (tenant, token) = (format!("--connect.tenant-id={tenant}"), sign_with(secret, shop(json!({}))));
+        let tenant = format!("--connect.tenant-id={tenant}");
+        let token = sign_with(secret, shop(json!({})));
         let flags = [tenant.as_str(), "--connect.token", &token];
         agent(piko(), node.upstream, &format!("shop/{}", service.addr), &flags)
     };
@@ -145,7 +149,8 @@ async fn one_tenant_cannot_exhaust_the_endpoint_limit() {
     let service = Service::start("one").await;
     let listen = |tenant: &str, secret: &str, endpoints: &[&str]| {
         let claims = json!({ "piko": { "endpoints": endpoints } });
-        let (tenant, token) = (format!("--connect.tenant-id={tenant}"), sign_with(secret, claims));
+        let tenant = format!("--connect.tenant-id={tenant}");
+        let token = sign_with(secret, claims);
         let listeners: Vec<_> = endpoints.iter().map(|name| format!("{name}/{}", service.addr)).collect();
         agent(piko(), node.upstream, &listeners.join(","), &[&tenant, "--connect.token", &token])
     };

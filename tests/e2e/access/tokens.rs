@@ -153,9 +153,9 @@ fn full_disk_leaves_no_partial_key() {
         assert_eq!(attempt.status.code(), Some(1), "{args}: {attempt:?}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{args}");
         succeed(dir.path(), args);
-        std::fs::read_dir(dir.path())
-            .unwrap()
-            .for_each(|file| std::fs::remove_file(file.unwrap().path()).unwrap());
+        for file in std::fs::read_dir(dir.path()).unwrap() {
+            std::fs::remove_file(file.unwrap().path()).unwrap();
+        }
     }
 }
 

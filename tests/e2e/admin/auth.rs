@@ -22,7 +22,8 @@ fn token(flags: &str) -> String {
 
 /// `line` is a method and a target. An empty token is not sent.
 async fn request(node: &Node, line: &str, token: &str) -> HttpResponse {
-    let ((method, target), bearer) = (line.split_once(' ').unwrap(), format!("Bearer {token}"));
+    let (method, target) = line.split_once(' ').unwrap();
+    let bearer = format!("Bearer {token}");
     let headers = [("authorization", bearer.as_str())];
     let headers = if token.is_empty() { &[][..] } else { &headers };
     send(node.admin, method, target, headers, Bytes::new()).await.unwrap()
@@ -46,7 +47,9 @@ async fn cluster(flags: &[&str], token: &str) -> [Node; 2] {
 
 #[tokio::test]
 async fn read_token_changes_nothing_on_any_node() {
-    let (read, write, unscoped) = (token("--admin read"), token("--admin=write"), token("--admin"));
+    let read = token("--admin read");
+    let write = token("--admin=write");
+    let unscoped = token("--admin");
     let [a, _b] = cluster(&[&format!("--admin.auth.hmac-secret-key={KEY}")], &read).await;
     for line in ["GET /metrics", "HEAD /health", "GET /status/overview", "GET /status/events"] {
         assert_eq!(request(&a, line, &read).await.status, 200, "{line}");
@@ -89,7 +92,8 @@ async fn open_port_forwards_no_replication_message() {
 
 #[tokio::test]
 async fn revocation_ends_the_event_streams_of_its_token() {
-    let (reader, write) = (sign(json!({ "piko": { "admin": "read" } })), token("--admin write"));
+    let reader = sign(json!({ "piko": { "admin": "read" } }));
+    let write = token("--admin write");
     let [a, b] = cluster(&[&format!("--admin.auth.hmac-secret-key={KEY}")], &write).await;
     let mut streams = Vec::new();
     for token in [&reader, &write] {
@@ -123,7 +127,8 @@ async fn reload_opens_probes_and_reports_weakened_guards() {
         json!({ "admin": admin, "proxy": { "endpoints": { "app": { "access": { "allow_ips": [network] } } } } })
             .to_string()
     };
-    let (dir, write) = (WorkDir::with(&[("a.yaml", &config(false, "10.8.0.0/16"))]), token("--admin write"));
+    let dir = WorkDir::with(&[("a.yaml", &config(false, "10.8.0.0/16"))]);
+    let write = token("--admin write");
     let node = Node::start(piko(), &[], &[&format!("--config.path={}", dir.path().join("a.yaml").display())]);
     eventually("the port is open", || async { TcpStream::connect(node.admin).await.ok() }).await;
     wait_for(&node, "GET /ready", &write).await;
@@ -132,8 +137,8 @@ async fn reload_opens_probes_and_reports_weakened_guards() {
         || dir.run(&format!("reload --server.url=http://{}", node.admin), &[("PIKO_STATUS_TOKEN", &write)]);
 
     dir.write("a.yaml", &config(true, "10.8.0.0/1"));
-    let (output, warning) =
-        (reload().stdout, "weakened a guard: proxy.endpoints.app.access.allow_ips allows more");
+    let output = reload().stdout;
+    let warning = "weakened a guard: proxy.endpoints.app.access.allow_ips allows more";
     assert!(output.contains(warning) && output.contains("admin.open_probes"), "{output}");
     eventually("the node logs it", || async { node.program.log().contains(warning).then_some(()) }).await;
     assert_eq!(reload().stdout, "reloaded\n");

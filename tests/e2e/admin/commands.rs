@@ -30,7 +30,8 @@ struct Operator {
 impl Operator {
     fn new() -> Operator {
         let dir = tempfile::tempdir().unwrap();
-        let (key, token) = (dir.path().join("key"), dir.path().join("token"));
+        let key = dir.path().join("key");
+        let token = dir.path().join("token");
         std::fs::write(&key, KEY).unwrap();
         let args = ["token", "new", "--admin", "--key-file", key.to_str().unwrap(), "--out"];
         let made = run(piko(), &[&args[..], &[token.to_str().unwrap()]].concat());
@@ -116,7 +117,8 @@ async fn drain_loses_no_request_and_can_be_undone() {
         }
     }
     let busy = busy.expect("some node has an agent");
-    let (node, other) = (&nodes[busy], &nodes[(busy + 1) % 3]);
+    let node = &nodes[busy];
+    let other = &nodes[(busy + 1) % 3];
     let id = operator.status(node, "/status/node").await["id"].as_str().unwrap().to_owned();
     // Load all nodes, including the drained one, which still serves the requests it gets.
     let proxies: Vec<_> = nodes.iter().map(|node| node.proxy).collect();
@@ -366,7 +368,9 @@ async fn an_open_port_advises_a_signal_only_for_a_reload() {
 
 #[tokio::test]
 async fn a_kick_closes_a_suspended_tunnel() {
-    let (operator, line, service) = (Operator::new(), Line::new(1 << 20), Service::start("one").await);
+    let operator = Operator::new();
+    let line = Line::new(1 << 20);
+    let service = Service::start("one").await;
     let node =
         operator.cluster(1, &["--tunnel.ping-interval=200ms", "--tunnel.ping-timeout=2s"]).await.remove(0);
     let _agent = agent(

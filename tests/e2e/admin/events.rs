@@ -94,7 +94,8 @@ impl Receiver {
     async fn start(status: u16) -> Receiver {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let (status, deliveries) = (Arc::new(AtomicU16::new(status)), Arc::new(Mutex::new(Vec::new())));
+        let status = Arc::new(AtomicU16::new(status));
+        let deliveries = Arc::new(Mutex::new(Vec::new()));
         let shared = (status.clone(), deliveries.clone());
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -217,7 +218,8 @@ async fn cluster_reports_each_transition_once_and_survives_its_oldest_node() {
 async fn webhook_is_retried_across_a_reload_and_flushed_at_shutdown() {
     let receiver = Receiver::start(503).await;
     let dir = tempfile::tempdir().unwrap();
-    let (file, secret_file) = (dir.path().join("piko.yaml"), dir.path().join("secret"));
+    let file = dir.path().join("piko.yaml");
+    let secret_file = dir.path().join("secret");
     std::fs::write(&secret_file, format!("{SECRET}\n")).unwrap();
     let url = format!("http://user:hunter2@{}/hidden-path", receiver.addr);
     let webhook = json!({ "url": url, "secret_file": secret_file });
@@ -280,8 +282,10 @@ async fn rolling_restart_loses_no_event_while_the_receiver_is_down() {
 
 #[tokio::test]
 async fn the_last_node_keeps_its_events_for_the_next_start_and_obeys_410() {
-    let (receiver, dir) = (Receiver::start(503).await, tempfile::tempdir().unwrap());
-    let (file, secret) = (dir.path().join("piko.yaml"), dir.path().join("secret"));
+    let receiver = Receiver::start(503).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("piko.yaml");
+    let secret = dir.path().join("secret");
     std::fs::write(&secret, format!("\u{feff}{SECRET}\r\n")).unwrap();
     let webhook = json!({ "url": format!("http://{}/", receiver.addr), "secret_file": secret, "types": ["agent.connected"] });
     let config = json!({ "events": { "webhooks": [webhook] }, "data_dir": dir.path().join("data") });

@@ -26,8 +26,10 @@ async fn shown_as(node: &Node, name: &str, protection: &str) -> Value {
 
 #[tokio::test]
 async fn only_guards_that_stop_an_anonymous_client_count() {
-    let (dir, service) = (TempDir::new().unwrap(), Service::start("one").await);
-    let (office, public) = (json!(["10.0.0.0/8"]), json!([{"path": "/", "public": true}]));
+    let dir = TempDir::new().unwrap();
+    let service = Service::start("one").await;
+    let office = json!(["10.0.0.0/8"]);
+    let public = json!([{"path": "/", "public": true}]);
     // The entry, and its protection without and with `proxy.auth`.
     let cases = [
         ("plain", json!({}), ["open", "protected"]),
@@ -39,7 +41,8 @@ async fn only_guards_that_stop_an_anonymous_client_count() {
         ("inner", json!({"internal": true}), ["internal"; 2]),
     ];
     for (i, auth) in [json!({}), json!({"hmac_secret_key": "k".repeat(32)})].into_iter().enumerate() {
-        let (addr, port) = (service.addr.to_string(), free_addr().port());
+        let addr = service.addr.to_string();
+        let port = free_addr().port();
         let mut proxy = json!({"public_url": "https://*.example.com", "domains": ["example.com"], "endpoints": {"ssh": {"port": port}}});
         if i > 0 {
             proxy["auth"] = auth;
@@ -67,7 +70,8 @@ async fn only_guards_that_stop_an_anonymous_client_count() {
 
 #[tokio::test]
 async fn one_open_listener_on_any_node_opens_the_endpoint() {
-    let (dir, nodes) = (TempDir::new().unwrap(), cluster(piko(), 2, &[]).await);
+    let dir = TempDir::new().unwrap();
+    let nodes = cluster(piko(), 2, &[]).await;
     let locked = json!([{"endpoint_id": "app", "addr": 1, "basic_auth": "me:secret"}]);
     let _locked = start_agent(&dir, "locked.yaml", &nodes[1], locked);
     for node in &nodes {

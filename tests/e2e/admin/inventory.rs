@@ -50,7 +50,8 @@ async fn agents_of_all_nodes_are_filtered_and_paged() {
         node.upstreams(3).await;
     }
     for node in &nodes {
-        let (mut listed, mut after) = (Vec::new(), Some(String::new()));
+        let mut listed = Vec::new();
+        let mut after = Some(String::new());
         while let Some(cursor) = after {
             let page = page(node, &format!("limit=2&after={cursor}")).await;
             listed.extend(names(&page).into_iter().map(str::to_owned));
@@ -76,8 +77,8 @@ async fn agents_of_all_nodes_are_filtered_and_paged() {
         }
     }
     let listed = run(piko(), &["agents", "--limit=5", &format!("--server.url=http://{}", nodes[0].admin)]);
-    let (table, hint) =
-        (String::from_utf8(listed.stdout).unwrap(), String::from_utf8(listed.stderr).unwrap());
+    let table = String::from_utf8(listed.stdout).unwrap();
+    let hint = String::from_utf8(listed.stderr).unwrap();
     assert!(
         table.lines().count() == 6
             && table.contains("odd=0 rack=4")

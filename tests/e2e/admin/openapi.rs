@@ -46,7 +46,9 @@ fn validate(api: &Value, schema: &Value, value: &Value, at: &str) -> Result<(), 
     if !(type_matches && is_listed && is_complete) {
         return Err(format!("{at}: {value} does not match {schema}"));
     }
-    list("allOf").try_for_each(|part| validate(api, part, value, at))?;
+    for part in list("allOf") {
+        validate(api, part, value, at)?;
+    }
     for (name, field) in value.as_object().into_iter().flatten() {
         let field_schema = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
         validate(api, field_schema, field, &format!("{at}.{name}"))?;
@@ -58,7 +60,8 @@ fn validate(api: &Value, schema: &Value, value: &Value, at: &str) -> Result<(), 
 }
 
 fn check_response(api: &Value, operation: &Value, response: &HttpResponse) {
-    let (responses, at) = (&operation["responses"], operation["operationId"].as_str().unwrap());
+    let responses = &operation["responses"];
+    let at = operation["operationId"].as_str().unwrap();
     let described = resolve(api, responses.get(response.status.to_string()).unwrap_or(&responses["default"]));
     let Some(content) = described.get("content") else { return };
     let kind = response.header("content-type").split(';').next().unwrap();
@@ -94,7 +97,8 @@ fn target(api: &Value, path: &str, operation: &Value, tunnel: &str) -> String {
 
 #[test]
 fn validator_rejects_a_mismatch() {
-    let (api, schema) = (description(), json!({ "$ref": "#/components/schemas/Endpoint" }));
+    let api = description();
+    let schema = json!({ "$ref": "#/components/schemas/Endpoint" });
     let valid = json!({ "endpoint": "shop", "protocol": "http", "upstreams": 1, "nodes": ["a"], "new": 1 });
     assert_eq!(validate(&api, &schema, &valid, ""), Ok(()));
     for (name, value) in [("protocol", json!("smtp")), ("upstreams", json!(1.5)), ("nodes", json!([1]))] {
@@ -141,7 +145,8 @@ fn every_route_is_described() {
 async fn every_operation_responds_as_described() {
     require!("redis-server");
     let dir = tempfile::tempdir().unwrap();
-    let (key, config) = (dir.path().join("key"), dir.path().join("piko.yaml"));
+    let key = dir.path().join("key");
+    let config = dir.path().join("piko.yaml");
     std::fs::write(&key, KEY).unwrap();
     let token = run(piko(), &["token", "new", "--admin", "--key-file", key.to_str().unwrap()]);
     let bearer = format!("Bearer {}", String::from_utf8(token.stdout).unwrap().trim());
@@ -150,8 +155,8 @@ async fn every_operation_responds_as_described() {
     let plugin =
         json!({ "name": "routes", "path": "builtin:path-router", "endpoints": ["other"], "config": routes });
     let redis = Redis::start().await;
-    let (admin, store) =
-        (json!({ "auth": { "hmac_secret_key": KEY } }), json!({ "url": redis.url(), "timeout": "10s" }));
+    let admin = json!({ "auth": { "hmac_secret_key": KEY } });
+    let store = json!({ "url": redis.url(), "timeout": "10s" });
     let settings =
         json!({ "admin": admin, "plugins": [plugin], "store": store, "dynamic": { "store": true } });
     std::fs::write(&config, settings.to_string()).unwrap();
@@ -176,7 +181,8 @@ async fn every_operation_responds_as_described() {
     assert_eq!(fetch("/openapi.json").await.unwrap(), api);
     for (path, item) in api["paths"].as_object().unwrap() {
         for (method, operation) in item.as_object().unwrap() {
-            let (method, target) = (method.to_uppercase(), target(&api, path, operation, &tunnel));
+            let method = method.to_uppercase();
+            let target = target(&api, path, operation, &tunnel);
             let anonymous = send(node.admin, &method, &target, &[], Bytes::new()).await.unwrap();
             let is_public = operation["security"] == json!([]);
             assert_eq!(anonymous.status, if is_public { 200 } else { 401 }, "{method} {target}");

@@ -40,7 +40,8 @@ async fn forward_queries_another_node() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     nodes[0].routes("my-endpoint", 200).await;
-    let (first, second) = (nodes[0].id().await, nodes[1].id().await);
+    let first = nodes[0].id().await;
+    let second = nodes[1].id().await;
 
     let here = nodes[1].status("/status/proxy/endpoints").await;
     assert_eq!(here, json!({}), "no agent is connected to the second node");
@@ -104,7 +105,8 @@ async fn status_commands_support_every_output_format() {
 async fn status_endpoints_shows_all_nodes() {
     let nodes = cluster(piko(), 2, &[]).await;
     let service = Service::start("one").await;
-    let (first, second) = (nodes[0].id().await, nodes[1].id().await);
+    let first = nodes[0].id().await;
+    let second = nodes[1].id().await;
     let url = format!("http://{}", nodes[0].admin);
     let list_endpoints = |more: &[&str]| {
         let args = [&["status", "endpoints", "--server.url", &url], more].concat();
@@ -159,7 +161,8 @@ async fn metrics_count_requests_and_errors() {
     })
     .await;
     let endpoint_metric = |what: &str| {
-        let (name, node) = (format!("piko_endpoint_{what}"), &node);
+        let name = format!("piko_endpoint_{what}");
+        let node = &node;
         async move { node.metric(&name).await }
     };
     let requests = endpoint_metric("requests_total{class=\"2xx\",endpoint=\"my-endpoint\"}").await;
@@ -167,7 +170,8 @@ async fn metrics_count_requests_and_errors() {
     assert!(endpoint_metric("bytes_total{direction=\"out\",endpoint=\"my-endpoint\"}").await > 5.0 * 50.0);
     assert_eq!(endpoint_metric("requests_in_flight{endpoint=\"my-endpoint\"}").await, 0.0);
     assert_eq!(endpoint_metric("request_latency_seconds_count{endpoint=\"my-endpoint\"}").await, requests);
-    let (open, max) = (node.metric("process_open_fds").await, node.metric("process_max_fds").await);
+    let open = node.metric("process_open_fds").await;
+    let max = node.metric("process_max_fds").await;
     assert!(open > 10.0 && open < max, "{open} of {max}");
     let metrics = get(node.admin, "/metrics", &[]).await.unwrap().text();
     let id = node.id().await;
@@ -241,7 +245,8 @@ async fn agent_serves_its_own_metrics() {
 /// Keeps a rollout from replacing a working agent with one whose token is invalid.
 #[tokio::test]
 async fn agent_without_a_tunnel_is_live_but_not_ready() {
-    let (nobody, own) = (piko_test_support::free_addr(), piko_test_support::free_addr());
+    let nobody = piko_test_support::free_addr();
+    let own = piko_test_support::free_addr();
     let bind = format!("--server.bind-addr={own}");
     let _agent = agent(piko(), nobody, "my-endpoint/1", &["--server.enabled", &bind]);
     let alive =

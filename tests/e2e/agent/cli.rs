@@ -49,7 +49,8 @@ async fn served_directory_requires_basic_auth() {
     std::fs::write(dir.path().join("login"), "me:secret word\n").unwrap();
     std::fs::write(dir.path().join("outside"), "not served").unwrap();
     std::fs::write(site.join(".env"), "not served").unwrap();
-    let (site, login) = (site.display().to_string(), dir.path().join("login").display().to_string());
+    let site = site.display().to_string();
+    let login = dir.path().join("login").display().to_string();
     let args = ["agent", "http", "site", "--serve", &site, "--basic-auth-file", &login];
     let agent = start(&node, &args);
     node.routes("site", 401).await;
@@ -126,7 +127,8 @@ async fn directory_is_served_without_a_temp_dir() {
     let dir = tempfile::tempdir().unwrap();
     let large: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 251) as u8).collect();
     std::fs::write(dir.path().join("large"), &large).unwrap();
-    let (site, url) = (dir.path().display().to_string(), format!("--connect.url=http://{}", node.upstream));
+    let site = dir.path().display().to_string();
+    let url = format!("--connect.url=http://{}", node.upstream);
     let args = ["agent", "http", "site", "--serve", &site, &url].map(str::to_owned);
     let _agent = Program::start_with(piko(), &args, &[("TMPDIR", format!("{site}/missing"))]);
     node.routes("site", 404).await;
@@ -143,7 +145,8 @@ async fn agent_drains_when_its_terminal_closes() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let dir = tempfile::tempdir().unwrap();
-    let (program, log) = (piko().display().to_string(), dir.path().join("log"));
+    let program = piko().display().to_string();
+    let log = dir.path().join("log");
     let url = format!("--connect.url=http://{}", node.upstream);
     // The tests themselves may run under `nohup`.
     let agent =
@@ -162,7 +165,8 @@ async fn agent_drains_when_its_terminal_closes() {
 async fn daemonized_agent_survives_sighup() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let (program, url) = (piko().display().to_string(), format!("--connect.url=http://{}", node.upstream));
+    let program = piko().display().to_string();
+    let url = format!("--connect.url=http://{}", node.upstream);
     let args = ["env", "--default-signal=HUP", &program, "agent", "--endpoints=a/localhost:1", &url];
     let agent = Program::start(Path::new("setsid"), &args.map(str::to_owned));
     node.upstreams(1).await;

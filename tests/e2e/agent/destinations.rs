@@ -58,7 +58,8 @@ pub(crate) async fn dial(node: &Node, token: &str, endpoint: &str, to: &str) -> 
 
 pub(super) async fn proxy(node: &Node, more: &[&str]) -> (SocketAddr, Program) {
     let addr = free_addr();
-    let (listen, url) = (addr.to_string(), format!("--connect.url=http://{}", node.proxy));
+    let listen = addr.to_string();
+    let url = format!("--connect.url=http://{}", node.proxy);
     let args = [&["forward", "proxy", &listen], more, &[&url]].concat();
     let program = Program::start(piko(), &args.into_iter().map(str::to_owned).collect::<Vec<_>>());
     eventually("the proxy listens", || async { TcpStream::connect(addr).await.ok() }).await;
@@ -79,10 +80,13 @@ pub(super) async fn curl(args: &str) -> String {
 
 #[tokio::test]
 async fn only_listed_destinations_are_reached_through_one_node_and_two() {
-    let (nodes, dir) = (guarded_nodes(2).await, TempDir::new().unwrap());
-    let (listed, other, closed) =
-        (Service::start("listed").await, Service::start("other").await, free_addr());
-    let (port, other_port) = (listed.addr.port(), other.addr.port());
+    let nodes = guarded_nodes(2).await;
+    let dir = TempDir::new().unwrap();
+    let listed = Service::start("listed").await;
+    let other = Service::start("other").await;
+    let closed = free_addr();
+    let port = listed.addr.port();
+    let other_port = other.addr.port();
     let list = [
         format!("localhost:{port}"),
         closed.to_string(),
@@ -146,7 +150,8 @@ async fn only_listed_destinations_are_reached_through_one_node_and_two() {
 
 #[tokio::test]
 async fn a_node_never_becomes_an_open_proxy() {
-    let (dir, service) = (TempDir::new().unwrap(), Service::start("db").await);
+    let dir = TempDir::new().unwrap();
+    let service = Service::start("db").await;
     let to = service.addr.to_string();
     let access = json!({"any_of": [{"ips": ["127.0.0.1"]}], "allow_destinations": [to]});
     let file = config(&dir, "server.yaml", &json!({"proxy": {"endpoints": {"site": {"access": access}}}}));
@@ -195,9 +200,13 @@ async fn a_node_never_becomes_an_open_proxy() {
 #[tokio::test]
 async fn the_proxy_speaks_socks_and_http() {
     require!("curl");
-    let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
-    let (one, two, closed) = (Service::start("one").await, Service::start("two").await, free_addr());
-    let (first, second) = (format!("localhost:{}", one.addr.port()), two.addr.to_string());
+    let node = guarded_nodes(1).await.remove(0);
+    let dir = TempDir::new().unwrap();
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
+    let closed = free_addr();
+    let first = format!("localhost:{}", one.addr.port());
+    let second = two.addr.to_string();
     let _agent =
         agent(&node, &dir, json!([site(&[first.clone(), second.clone(), closed.to_string()])])).await;
     let token = token_for(&["site"]);
@@ -256,7 +265,8 @@ async fn the_proxy_speaks_socks_and_http() {
 #[tokio::test]
 async fn the_proxy_on_a_unix_socket_passes_a_half_close() {
     use std::os::unix::fs::PermissionsExt as _;
-    let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
+    let node = guarded_nodes(1).await.remove(0);
+    let dir = TempDir::new().unwrap();
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let to = service.local_addr().unwrap();
     let _agent = agent(&node, &dir, json!([site(&[to.to_string()])])).await;
@@ -273,7 +283,8 @@ async fn the_proxy_on_a_unix_socket_passes_a_half_close() {
             eventually("the socket is open", || async { UnixStream::connect(&path).await.ok() }).await;
         client.write_all(&[&handshake[..], b"question"].concat()).await.unwrap();
         client.shutdown().await.unwrap();
-        let (mut far, mut received) = (within("a connection", service.accept()).await.unwrap().0, Vec::new());
+        let mut far = within("a connection", service.accept()).await.unwrap().0;
+        let mut received = Vec::new();
         within("the end of the request", far.read_to_end(&mut received)).await.unwrap();
         assert_eq!(received, b"question");
         far.write_all(b"response").await.unwrap();
@@ -288,12 +299,14 @@ async fn the_proxy_on_a_unix_socket_passes_a_half_close() {
 
 #[tokio::test]
 async fn a_dead_destination_holds_few_permits() {
-    let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
+    let node = guarded_nodes(1).await.remove(0);
+    let dir = TempDir::new().unwrap();
     // Once the backlog is full, the kernel drops every SYN.
     let socket = TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
     let full = socket.listen(0).unwrap();
-    let (dead, alive) = (full.local_addr().unwrap().to_string(), Service::start("alive").await);
+    let dead = full.local_addr().unwrap().to_string();
+    let alive = Service::start("alive").await;
     let _queued = TcpStream::connect(&dead).await.unwrap();
     let _agent = agent(&node, &dir, json!([site(&["127.0.0.1:*".into()])])).await;
     let token = token_for(&["site"]);
@@ -312,9 +325,11 @@ async fn a_port_host_is_authorized_as_its_endpoint() {
         "--proxy.port-hosts",
         "--proxy.domains=example.test",
     ];
-    let (nodes, dir) = (cluster(piko(), 2, &flags).await, TempDir::new().unwrap());
-    let (one, two, other) =
-        (Service::start("one").await, Service::start("two").await, Service::start("other").await);
+    let nodes = cluster(piko(), 2, &flags).await;
+    let dir = TempDir::new().unwrap();
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
+    let other = Service::start("other").await;
     let [first, second, unlisted] = [&one, &two, &other].map(|service| service.addr.port());
     let listeners = json!([
         {"endpoint_id": "Box", "host_header": "service", "destinations": [format!("localhost:{first}"), format!("localhost:{second}")]},
@@ -324,8 +339,8 @@ async fn a_port_host_is_authorized_as_its_endpoint() {
     let _agent = agent(&nodes[0], &dir, listeners).await;
     for node in &nodes {
         let request = async |name: &str, endpoint: &str| {
-            let (host, bearer) =
-                (format!("{name}.example.test"), format!("Bearer {}", token_for(&[endpoint])));
+            let host = format!("{name}.example.test");
+            let bearer = format!("Bearer {}", token_for(&[endpoint]));
             let headers =
                 [("host", &*host), ("authorization", &bearer), ("x-piko-destination", &first.to_string())];
             get(node.proxy, "/", &headers).await.unwrap()
@@ -333,7 +348,7 @@ async fn a_port_host_is_authorized_as_its_endpoint() {
         for (port, name) in [(first, "one"), (second, "two")] {
             let echo: Value = eventually("the node routes the host", || async {
                 let response = request(&format!("{port}--box"), "Box").await;
-                serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)
+                if response.status == 200 { serde_json::from_slice(&response.body).ok() } else { None }
             })
             .await;
             assert_eq!(
@@ -357,9 +372,12 @@ async fn a_port_host_is_authorized_as_its_endpoint() {
 
 #[tokio::test]
 async fn an_empty_list_permits_nothing() {
-    let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
+    let node = guarded_nodes(1).await.remove(0);
+    let dir = TempDir::new().unwrap();
     let service = Service::start("db").await;
-    let (to, token, denied) = (service.addr.to_string(), token_for(&["site"]), "destination_not_allowed");
+    let to = service.addr.to_string();
+    let token = token_for(&["site"]);
+    let denied = "destination_not_allowed";
     let fixed = json!({"endpoint_id": "fixed", "addr": to, "destinations": []});
     let agent = agent(&node, &dir, json!([site(&[]), fixed])).await;
     let mut file: Value =
@@ -378,9 +396,12 @@ async fn an_empty_list_permits_nothing() {
 
 #[tokio::test]
 async fn the_agent_that_reaches_a_destination_is_found_through_one_node_and_two() {
-    let (nodes, dir) = (guarded_nodes(2).await, TempDir::new().unwrap());
-    let (service, closed) = (Service::start("db").await, free_addr().to_string());
-    let (to, token) = (service.addr.to_string(), token_for(&["site"]));
+    let nodes = guarded_nodes(2).await;
+    let dir = TempDir::new().unwrap();
+    let service = Service::start("db").await;
+    let closed = free_addr().to_string();
+    let to = service.addr.to_string();
+    let token = token_for(&["site"]);
     let fixed = json!({"endpoint_id": "site", "protocol": "tcp", "addr": closed});
     let connect = json!({"url": format!("http://{}", nodes[0].upstream), "tunnels": 1});
     let _agents = [("a", site(&[service.addr.to_string()])), ("b", site(&[closed])), ("c", fixed)].map(

@@ -29,7 +29,8 @@ struct Engine {
 impl Engine {
     async fn start(containers: Value) -> Engine {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (addr, (containers, receiver)) = (listener.local_addr().unwrap(), watch::channel(containers));
+        let addr = listener.local_addr().unwrap();
+        let (containers, receiver) = watch::channel(containers);
         let _server = AbortOnDropHandle::new(tokio::spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
@@ -53,7 +54,8 @@ async fn respond(stream: TcpStream, mut containers: watch::Receiver<Value>) -> O
     let mut lines = BufReader::new(stream).lines();
     let request = lines.next_line().await.ok()??;
     while !lines.next_line().await.ok()??.is_empty() {}
-    let (stream, list) = (lines.get_mut(), containers.borrow_and_update().clone());
+    let stream = lines.get_mut();
+    let list = containers.borrow_and_update().clone();
     list.as_array()?;
     stream.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n").await.ok()?;
     if request.starts_with("GET /containers/json ") {
@@ -80,7 +82,8 @@ async fn wait_until_served(node: &Node, endpoint: &str, expected: &str) {
 #[tokio::test]
 async fn listeners_follow_the_engine_and_outlast_it() {
     let node = cluster(piko(), 1, &["--proxy.endpoint-grace=0"]).await.remove(0);
-    let (one, two) = (Service::start("one").await, Service::start("two").await);
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
     let web = |service| container("web", service, json!({"piko.endpoint": "web"}));
     let typo = container("typo", &one, json!({"piko.endpoint": "typo", "piko.alow_ips": "192.0.2.1"}));
     let engine = Engine::start(json!([typo, web(&one)])).await;

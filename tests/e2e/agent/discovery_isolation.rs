@@ -59,7 +59,8 @@ fn broken_object_closes_itself_and_nothing_else() {
         let mut objects: Vec<_> = (0..6).map(|_| random_keys(&mut rng)).collect();
         let (mut expected, _) = dry_run(&config, &listings(&objects));
         for _ in 0..3 {
-            let (broken, (key, value)) = (rng.random_range(0..6_usize), *FAULTS.choose(&mut rng).unwrap());
+            let broken = rng.random_range(0..6_usize);
+            let (key, value) = *FAULTS.choose(&mut rng).unwrap();
             objects[broken].push((key, value.into()));
             expected.retain(|(origin, _)| *origin != broken.to_string());
             let (served, problems) = dry_run(&config, &listings(&objects));

@@ -22,7 +22,8 @@ struct Site {
 
 impl Site {
     async fn start() -> Site {
-        let (node, dir) = (guarded_nodes(1).await.remove(0), TempDir::new().unwrap());
+        let node = guarded_nodes(1).await.remove(0);
+        let dir = TempDir::new().unwrap();
         let agent = agent(&node, &dir, json!([site(&["127.0.0.1:*".into()])])).await;
         let (proxy, forwarder) =
             proxy(&node, &["site", &format!("--connect.token={}", token_for(&["site"]))]).await;
@@ -57,7 +58,8 @@ async fn nginx() -> (SocketAddr, NginxProcess) {
 #[tokio::test]
 async fn nginx_accepts_forwarded_requests() {
     require!("curl", "nginx");
-    let (site, (to, _nginx)) = (Site::start().await, nginx().await);
+    let site = Site::start().await;
+    let (to, _nginx) = nginx().await;
     for (flags, expected) in [
         ("-H Host:other", "1.1 piko|||"),
         ("-0 -H Host: -H Via:first", "first, 1.0 piko|||"),
@@ -75,7 +77,8 @@ async fn nginx_accepts_forwarded_requests() {
 
 #[tokio::test]
 async fn an_upgrade_passes_only_if_requested() {
-    let (site, upgrade) = (Site::start().await, "Connection: Upgrade\r\nUpgrade: websocket\r\n");
+    let site = Site::start().await;
+    let upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
     let switched = format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}\r\nhello");
     for scheme in ["http", "ws"] {
         let (mut client, mut server) =
@@ -96,7 +99,8 @@ async fn an_upgrade_passes_only_if_requested() {
 
 #[tokio::test]
 async fn many_headers_pass_and_a_sloppy_response_is_repaired() {
-    let (site, many) = (Site::start().await, "X-Many: 1\r\n".repeat(150));
+    let site = Site::start().await;
+    let many = "X-Many: 1\r\n".repeat(150);
     let (mut client, mut server) = site.send(&format!("GET http://ORIGIN/ HTTP/1.1\r\n{many}\r\n")).await;
     assert!(read_until(&mut server, "\r\n\r\n").await.contains(&many));
     let sloppy = "X-Fold : a\r\n b\r\nContent-Length: 9\r\nTransfer-Encoding: chunked\r\n";
@@ -108,7 +112,8 @@ async fn many_headers_pass_and_a_sloppy_response_is_repaired() {
 #[tokio::test]
 async fn only_targets_are_percent_encoded() {
     require!("nginx");
-    let (site, (to, _nginx)) = (Site::start().await, nginx().await);
+    let site = Site::start().await;
+    let (to, _nginx) = nginx().await;
     let body = "GET /<a>?\"b\" HTTP/1.1\r\n\r\n.";
     let post = format!(
         "POST http://ORIGIN/<a> HTTP/1.1\r\nLink: <a>\r\nContent-Length: {}\r\n\r\n{body}",
@@ -187,7 +192,8 @@ async fn a_forwarder_sends_its_tenant_and_the_token_of_a_command() {
         ("udp", "acme/db", "acme"),
         ("-", "acme/db", "acme"),
     ] {
-        let (node, addr) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), free_addr().to_string());
+        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = free_addr().to_string();
         let url = format!("http://{}", node.local_addr().unwrap());
         let connect = json!({"url": url, "tenant_id": "globex", "token_command": ["echo", "fetched"]});
         let file = config(&dir, "forward.yaml", &json!({"connect": connect}));

@@ -310,7 +310,8 @@ async fn cli_lists_and_replays_requests() {
     let fixture = Fixture::start(&[]).await;
     fixture.visit("POST", "/orders", &[("authorization", "Bearer real-token")], b"hello").await;
     let one = fixture.ended("path=orders").await;
-    let (id, url) = (one["id"].to_string(), format!("--url=http://{}", fixture.at));
+    let id = one["id"].to_string();
+    let url = format!("--url=http://{}", fixture.at);
     // Run on another thread, because the service runs on this one.
     let cli = |args: &[&str]| {
         let args: Vec<String> = args.iter().chain(&[&*url]).map(|arg| (*arg).to_owned()).collect();

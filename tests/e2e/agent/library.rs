@@ -40,7 +40,8 @@ fn text(text: &'static str) -> Router {
 
 /// A service that notifies the first result of each request, and responds once the second is notified.
 fn gated() -> (Router, Arc<Notify>, Arc<Notify>) {
-    let (entered, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let entered = Arc::new(Notify::new());
+    let release = Arc::new(Notify::new());
     let gates = (entered.clone(), release.clone());
     let handler = move || async move {
         gates.0.notify_one();
@@ -70,7 +71,8 @@ fn token(dir: &Path, flags: &str) -> String {
 
 #[tokio::test]
 async fn listeners_are_added_removed_and_replaced() {
-    let (node, service) = (Node::start(piko(), &[], &[]), Service::start("one").await);
+    let node = Node::start(piko(), &[], &[]);
+    let service = Service::start("one").await;
     let config = AgentConfig { endpoints: vec![format!("fixed/{}", service.addr)], ..AgentConfig::default() };
     let agent = Agent::builder().config(config).url(format!("http://{}", node.upstream)).start().unwrap();
     // Waits for the node to start, too.
@@ -213,7 +215,8 @@ async fn refusals_carry_the_nodes_code_and_a_new_token_applies_at_once() {
 async fn a_token_provider_is_retried_and_asked_again_before_expiry() {
     let (node, dir) = node_with_auth().await;
     let calls = Arc::new(AtomicUsize::new(0));
-    let (counter, path) = (calls.clone(), dir.path().to_owned());
+    let counter = calls.clone();
+    let path = dir.path().to_owned();
     let provider = move || {
         let result = match counter.fetch_add(1, SeqCst) {
             0 => Err("the issuer is down".into()),
@@ -243,7 +246,8 @@ async fn requests_in_flight_outlive_removal_and_shutdown() {
     let (node, agent) = start(&[]).await;
     let (service, entered, release) = gated();
     agent.serve("web", service).await.unwrap();
-    let (mut listener, mut events) = (agent.listen("other").await.unwrap(), agent.events());
+    let mut listener = agent.listen("other").await.unwrap();
+    let mut events = agent.events();
     let stopping = async {
         entered.notified().await;
         agent.remove("web").await;

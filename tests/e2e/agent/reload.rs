@@ -27,10 +27,8 @@ struct Agent {
 impl Agent {
     async fn start(node: &Node, listeners: Value) -> Agent {
         let connect = json!({"url": format!("http://{}", node.upstream), "tunnels": 1});
-        let (dir, base) = (
-            TempDir::new().unwrap(),
-            json!({"connect": connect, "grace_period": "100ms", "tunnel": {"stream_window": "64KiB"}, "listeners": listeners}),
-        );
+        let dir = TempDir::new().unwrap();
+        let base = json!({"connect": connect, "grace_period": "100ms", "tunnel": {"stream_window": "64KiB"}, "listeners": listeners});
         let program = Program::start(piko(), &["agent".into(), config(&dir, "agent.yaml", &base)]);
         registered(node, listeners.as_array().unwrap().len()).await;
         Agent { program, dir, base }
@@ -91,8 +89,9 @@ async fn is_alive(stream: &mut TcpStream) -> bool {
 #[tokio::test]
 async fn a_changed_listener_has_no_gap_and_never_mixes_policy_and_service() {
     let nodes = cluster(piko(), 2, &["--proxy.endpoint-grace=0"]).await;
-    let (one, two, private) =
-        (Service::start("one").await, Service::start("two").await, Service::start("private").await);
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
+    let private = Service::start("private").await;
     let guarded = |service, ips: &str| json!({"endpoint_id": "web", "addr": http("", service)["addr"], "allow_ips": [ips]});
     let agent = Agent::start(&nodes[0], json!([http("web", &one)])).await;
     nodes[1].routes("web", 200).await;
@@ -134,7 +133,8 @@ async fn only_connections_to_addresses_that_are_gone_are_closed() {
     let node = cluster(piko(), 1, &[&config(&dir, "server.yaml", &json!({"proxy": {"endpoints": access}}))])
         .await
         .remove(0);
-    let (one, two) = (Service::start("one").await, Service::start("two").await);
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
     let site = |all: &[&Service]| {
         let destinations: Vec<_> = all.iter().map(|service| service.addr.to_string()).collect();
         json!({"endpoint_id": "site", "protocol": "tcp", "destinations": destinations})
@@ -181,7 +181,8 @@ async fn only_connections_to_addresses_that_are_gone_are_closed() {
 #[tokio::test]
 async fn a_mistake_changes_nothing_and_a_reload_outlasts_a_reconnect() {
     let mut node = cluster(piko(), 1, &[]).await.remove(0);
-    let (one, two) = (Service::start("one").await, Service::start("two").await);
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
     let agent = Agent::start(&node, json!([http("web", &one)])).await;
     let with = |second: Value| {
         json!({"connect": agent.base["connect"], "listeners": [http("web", &two), second]}).to_string()
@@ -216,7 +217,8 @@ async fn a_changed_listener_keeps_its_public_port() {
     let first = free_ports(4);
     let range = format!("--proxy.ports.range={first}-{}", first + 3);
     let node = cluster(piko(), 1, &[&range]).await.remove(0);
-    let (one, two) = (Service::start("one").await, Service::start("two").await);
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
     let listener = |service| json!([{"endpoint_id": "db", "protocol": "tcp", "addr": http("", service)["addr"], "remote_port": "auto"}]);
     let agent = Agent::start(&node, listener(&one)).await;
     let port = node.status("/status/claims").await[0]["port"].as_u64().unwrap() as u16;
@@ -230,8 +232,8 @@ async fn a_changed_listener_keeps_its_public_port() {
 /// Both the requests and the responses exceed the window of the control stream.
 #[tokio::test]
 async fn many_listeners_register_at_startup_and_on_reload() {
-    let (node, service) =
-        (cluster(piko(), 1, &["--tunnel.stream-window=64KiB"]).await.remove(0), Service::start("one").await);
+    let node = cluster(piko(), 1, &["--tunnel.stream-window=64KiB"]).await.remove(0);
+    let service = Service::start("one").await;
     let listeners = |names: std::ops::Range<usize>| {
         names.map(|n| http(&format!("a{n:0127}"), &service)).collect::<Value>()
     };
@@ -245,7 +247,8 @@ async fn many_listeners_register_at_startup_and_on_reload() {
 
 #[tokio::test]
 async fn thousands_of_listeners_register_at_startup_and_on_reload() {
-    let (node, service) = (cluster(piko(), 1, &[]).await.remove(0), Service::start("one").await);
+    let node = cluster(piko(), 1, &[]).await.remove(0);
+    let service = Service::start("one").await;
     let listeners =
         |count: usize| (0..count).map(|n| http(&format!("a{n:060}"), &service)).collect::<Value>();
     let agent = Agent::start(&node, listeners(4000)).await;

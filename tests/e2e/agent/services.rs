@@ -62,7 +62,8 @@ async fn scripted(response: String) -> (std::net::SocketAddr, tokio::sync::watch
     let (open, watch) = tokio::sync::watch::channel(0);
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
-            let (response, open) = (response.clone(), open.clone());
+            let response = response.clone();
+            let open = open.clone();
             tokio::spawn(async move {
                 open.send_modify(|open| *open += 1);
                 let mut buffer = [0; 8192];
@@ -121,7 +122,8 @@ async fn ntlm_service() -> std::net::SocketAddr {
         while let Ok((stream, _)) = listener.accept().await {
             tokio::spawn(async move {
                 let mut stream = BufReader::new(stream);
-                let (mut user, mut step) = (String::new(), "NTLM");
+                let mut user = String::new();
+                let mut step = "NTLM";
                 let mut head = String::new();
                 while stream.read_line(&mut head).await.is_ok_and(|n| n > 0) {
                     if !head.ends_with("\r\n\r\n") {

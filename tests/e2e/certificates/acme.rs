@@ -70,7 +70,9 @@ async fn stored(dir: &Path, host: &str) -> PathBuf {
 #[tokio::test]
 async fn http_01_issues_a_certificate_and_a_corrupt_file_is_kept() {
     require!("curl", "pebble");
-    let (dir, mut pebble, redirect) = (tempfile::tempdir().unwrap(), Pebble::new(piko()), free_addr());
+    let dir = tempfile::tempdir().unwrap();
+    let mut pebble = Pebble::new(piko());
+    let redirect = free_addr();
     pebble.start(redirect.port(), free_addr().port()).await;
     let proxy = |names: &[&str]| json!({"redirect_bind_addr": redirect.to_string(), "acme": {"challenges": ["http-01"], "names": names}});
     let node = start(&pebble, dir.path(), &[], proxy(&["one.test"])).await;
@@ -99,7 +101,8 @@ async fn http_01_issues_a_certificate_and_a_corrupt_file_is_kept() {
 #[tokio::test]
 async fn dns_01_issues_one_wildcard_for_a_domain() {
     require!("curl", "pebble");
-    let (dir, mut pebble) = (tempfile::tempdir().unwrap(), Pebble::new(piko()));
+    let dir = tempfile::tempdir().unwrap();
+    let mut pebble = Pebble::new(piko());
     pebble.start(free_addr().port(), free_addr().port()).await;
     let proxy = json!({"domains": ["piko.test"], "acme": {"dns_command": pebble.dns_command()}});
     let node = start(&pebble, dir.path(), &[], proxy).await;
@@ -112,7 +115,9 @@ async fn dns_01_issues_one_wildcard_for_a_domain() {
 #[tokio::test]
 async fn login_callback_and_reloaded_agent_host_get_certificates() {
     require!("curl", "pebble");
-    let (dir, mut pebble, redirect) = (tempfile::tempdir().unwrap(), Pebble::new(piko()), free_addr());
+    let dir = tempfile::tempdir().unwrap();
+    let mut pebble = Pebble::new(piko());
+    let redirect = free_addr();
     pebble.start(redirect.port(), free_addr().port()).await;
     let login = json!({
         "issuer": format!("http://{}", free_addr()),
@@ -156,7 +161,8 @@ async fn all_active(nodes: &[Node]) {
 async fn a_cluster_orders_each_certificate_once_with_tls_alpn_01() {
     require!("curl", "haproxy", "pebble");
     let dirs: [_; 3] = std::array::from_fn(|_| tempfile::tempdir().unwrap());
-    let (mut pebble, mut nodes) = (Pebble::new(piko()), Vec::<Node>::new());
+    let mut pebble = Pebble::new(piko());
+    let mut nodes = Vec::<Node>::new();
     for dir in &dirs {
         let join: Vec<_> = nodes.iter().map(|node| node.gossip).collect();
         nodes.push(start(&pebble, dir.path(), &join, json!({"domains": ["piko.test"]})).await);
@@ -223,8 +229,10 @@ async fn a_cluster_orders_each_certificate_once_with_tls_alpn_01() {
 #[tokio::test]
 async fn three_commands_publish_a_service() {
     require!("curl", "pebble");
-    let (dir, mut pebble) = (tempfile::tempdir().unwrap(), Pebble::new(piko()));
-    let (http, tls) = (free_addr(), free_addr());
+    let dir = tempfile::tempdir().unwrap();
+    let mut pebble = Pebble::new(piko());
+    let http = free_addr();
+    let tls = free_addr();
     pebble.start(http.port(), tls.port()).await;
     let flags = [
         format!("--dir={}", dir.path().display()),

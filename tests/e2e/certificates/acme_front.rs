@@ -72,7 +72,8 @@ impl Front {
 
     async fn respond(&self, request: Request<Incoming>) -> Response<Bytes> {
         let (mut head, body) = request.into_parts();
-        let (path, body) = (head.uri.path().to_owned(), body.collect().await.unwrap().to_bytes());
+        let path = head.uri.path().to_owned();
+        let body = body.collect().await.unwrap().to_bytes();
         let signed: Value = serde_json::from_slice(&body).unwrap_or_default();
         let payload = URL_SAFE_NO_PAD.decode(signed["payload"].as_str().unwrap_or_default()).unwrap();
         let payload: Value = serde_json::from_slice(&payload).unwrap_or_default();
@@ -102,10 +103,12 @@ impl Front {
     }
 
     async fn serve(self: Arc<Self>, listener: TcpListener, tls: ServerTls) {
-        let (acceptor, mut connections) = (tls.acceptor(&[]).unwrap(), JoinSet::new());
+        let acceptor = tls.acceptor(&[]).unwrap();
+        let mut connections = JoinSet::new();
         loop {
-            let (stream, acceptor, front) =
-                (listener.accept().await.unwrap().0, acceptor.clone(), self.clone());
+            let stream = listener.accept().await.unwrap().0;
+            let acceptor = acceptor.clone();
+            let front = self.clone();
             connections.spawn(async move {
                 let service = service_fn(|request| async {
                     Ok::<_, hyper::Error>(front.respond(request).await.map(Full::new))
@@ -123,10 +126,13 @@ impl Site {
         settings: Value,
         intercept: impl Fn(&str, &Value, usize) -> Option<Response<Bytes>> + Send + Sync + 'static,
     ) -> Site {
-        let (dir, mut pebble, redirect) = (tempfile::tempdir().unwrap(), Pebble::new(piko()), free_addr());
+        let dir = tempfile::tempdir().unwrap();
+        let mut pebble = Pebble::new(piko());
+        let redirect = free_addr();
         pebble.settings = settings;
         pebble.start(redirect.port(), free_addr().port()).await;
-        let (cert, key) = (Some(pebble.path("api.pem").into()), Some(pebble.path("api-key.pem").into()));
+        let cert = Some(pebble.path("api.pem").into());
+        let key = Some(pebble.path("api-key.pem").into());
         let tls = ServerTls::load(&ServerTlsConfig { cert, key, client_cas: None }).unwrap().unwrap();
         let roots = ClientTlsConfig { root_cas: Some(pebble.api_ca().into()), ..ClientTlsConfig::default() };
         let limits = Limits { timeout: Duration::from_secs(30), max_body: 1 << 20 };

@@ -49,7 +49,7 @@ async fn a_rate_limit_survives_a_restart_a_reload_and_a_renewal() {
     require!("curl", "pebble");
     let mut site = Site::new(json!({}), |path, payload, _| {
         let is_limited = path == NEW_ORDER && payload["identifiers"][0]["value"] == "one.test";
-        problem(429, "rateLimited", "too many certificates", 86_400).filter(|_| is_limited)
+        if is_limited { problem(429, "rateLimited", "too many certificates", 86_400) } else { None }
     })
     .await;
     let node = site.start().await;
@@ -110,8 +110,11 @@ async fn a_reload_supplies_the_external_account_and_a_profile() {
 async fn a_deactivated_account_is_replaced_and_a_new_email_is_sent() {
     require!("curl", "pebble");
     let mut site = Site::new(json!({}), |path, _, earlier| {
-        problem(403, "unauthorized", "Account has been deactivated", 0)
-            .filter(|_| path == NEW_ORDER && earlier == 0)
+        if path == NEW_ORDER && earlier == 0 {
+            problem(403, "unauthorized", "Account has been deactivated", 0)
+        } else {
+            None
+        }
     })
     .await;
     let node = site.start().await;
@@ -126,7 +129,8 @@ async fn a_deactivated_account_is_replaced_and_a_new_email_is_sent() {
 #[tokio::test]
 async fn a_new_authoritys_wildcard_replaces_the_certificates_that_it_covers() {
     require!("curl", "pebble");
-    let (mut staging, mut production) = (plain_site().await, plain_site().await);
+    let mut staging = plain_site().await;
+    let mut production = plain_site().await;
     staging.config["proxy"]["acme"]["names"] = json!(["app.piko.test"]);
     let node = staging.start().await;
     staging.valid(&node, "app.piko.test").await;
@@ -164,12 +168,14 @@ async fn the_previous_secret_keeps_every_certificate() {
 #[tokio::test]
 async fn certificates_are_shared_and_kept_in_a_rotation_of_the_secret() {
     require!("curl", "pebble");
-    let (mut site, secret) = (plain_site().await, "the next secret of this cluster");
+    let mut site = plain_site().await;
+    let secret = "the next secret of this cluster";
     site.config["cluster"] = json!({"secret": SECRET, "accepted_secret": secret});
     let first = site.start().await;
     let before = site.valid(&first, "one.test").await;
 
-    let (dir, original) = (tempfile::tempdir().unwrap(), site.config.clone());
+    let dir = tempfile::tempdir().unwrap();
+    let original = site.config.clone();
     site.config["data_dir"] = json!(dir.path().join("data"));
     site.config["proxy"]["redirect_bind_addr"] = json!(free_addr());
     site.config["cluster"] = json!({"secret": secret, "accepted_secret": SECRET, "join": [first.gossip]});
@@ -195,7 +201,8 @@ async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
     site.config["proxy"]["domains"] = json!(["piko.test"]);
     site.config["proxy"]["acme"]["names"] = json!([]);
     site.config["proxy"]["endpoints"] = json!({"pay*": {"internal": true}});
-    let (node, service) = (site.start().await, free_addr());
+    let node = site.start().await;
+    let service = free_addr();
     let args =
         ["agent", "tcp", "db", &service.to_string(), &format!("--connect.url=http://{}", node.upstream)];
     let _tcp = Program::start(piko(), &args.map(str::to_owned));
@@ -223,11 +230,13 @@ async fn only_usable_names_are_ordered_and_invalid_ones_are_reported() {
 #[tokio::test]
 async fn an_endpoint_with_a_public_port_costs_no_order() {
     require!("curl", "pebble");
-    let (mut site, port) = (plain_site().await, free_addr().port());
+    let mut site = plain_site().await;
+    let port = free_addr().port();
     site.config["proxy"]["domains"] = json!(["piko.test"]);
     site.config["proxy"]["acme"]["names"] = json!([]);
     site.config["proxy"]["ports"] = json!({"range": format!("{port}-{port}")});
-    let (node, service) = (site.start().await, free_addr());
+    let node = site.start().await;
+    let service = free_addr();
     let url = format!("--connect.url=http://{}", node.upstream);
     let args = ["agent", "tcp", "db", &service.to_string(), "--remote-port=auto", &url];
     let _tcp = Program::start(piko(), &args.map(str::to_owned));
@@ -264,8 +273,9 @@ async fn a_reload_changes_files_and_switches_acme() {
         assert!(run(piko(), &["cert", "new", host, "--host", host, "--dir", &dir]).status.success());
         json!({"cert": format!("{dir}/{host}.pem"), "key": format!("{dir}/{host}-key.pem")})
     });
-    let (acme, ca, root) =
-        (site.config["proxy"]["acme"].clone(), format!("{dir}/ca.pem"), site.pebble.root());
+    let acme = site.config["proxy"]["acme"].clone();
+    let ca = format!("{dir}/ca.pem");
+    let root = site.pebble.root();
     site.config["proxy"]["acme"] = json!({});
     site.config["proxy"]["certificates"] = json!([first]);
     let node = site.start().await;
@@ -300,7 +310,9 @@ async fn empty_files_cost_one_order() {
     std::fs::create_dir_all(data.join("certificates")).unwrap();
     let files = ["certificates/one.test.json", "certificates/_account.json", "orders.json"]
         .map(|name| data.join(name));
-    files.iter().for_each(|file| std::fs::write(file, "").unwrap());
+    for file in &files {
+        std::fs::write(file, "").unwrap();
+    }
     for _ in 0..2 {
         let node = site.start().await;
         site.valid(&node, "one.test").await;
@@ -323,7 +335,7 @@ async fn the_first_order_uses_a_challenge_that_is_offered() {
 async fn an_agent_and_its_doctor_learn_why_their_url_has_no_certificate() {
     require!("curl", "pebble");
     let mut site = Site::new(json!({}), |path, _, _| {
-        problem(429, "rateLimited", "too many certificates", 86_400).filter(|_| path == NEW_ORDER)
+        if path == NEW_ORDER { problem(429, "rateLimited", "too many certificates", 86_400) } else { None }
     })
     .await;
     site.config["proxy"]["domains"] = json!(["piko.test"]);

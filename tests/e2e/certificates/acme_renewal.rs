@@ -38,8 +38,11 @@ async fn a_certificate_is_replaced_once_when_the_authority_says_so() {
 async fn a_rejected_replaces_field_is_left_out() {
     require!("curl", "pebble");
     let site = Site::new(json!({}), |_, payload, _| {
-        problem(409, "alreadyReplaced", "already has a replacement order", 0)
-            .filter(|_| payload["replaces"].is_string())
+        if payload["replaces"].is_string() {
+            problem(409, "alreadyReplaced", "already has a replacement order", 0)
+        } else {
+            None
+        }
     })
     .await;
     let node = site.start().await;

@@ -62,7 +62,8 @@ fn call(hook: &[String], action: &str, value: &str) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cloudflare_hook_issues_a_wildcard_and_keeps_other_records() {
     require!("curl", "jq", "pebble");
-    let (dir, mut pebble) = (tempfile::tempdir().unwrap(), Pebble::new(piko()));
+    let dir = tempfile::tempdir().unwrap();
+    let mut pebble = Pebble::new(piko());
     pebble.start(free_addr().port(), free_addr().port()).await;
     let zone = Arc::new(Zone { records: Mutex::default(), publish: pebble.dns_command() });
     let served = zone.clone();

@@ -45,8 +45,9 @@ impl Pki {
     }
 
     async fn serve(&self, name: &str, version: &str) -> (SocketAddr, Program) {
-        let (addr, cert, key) =
-            (free_addr(), self.path(&format!("{name}.pem")), self.path(&format!("{name}.key")));
+        let addr = free_addr();
+        let cert = self.path(&format!("{name}.pem"));
+        let key = self.path(&format!("{name}.key"));
         let args =
             format!("s_server -www -cipher ALL:@SECLEVEL=0 -accept {addr} -cert {cert} -key {key} {version}");
         let server =
@@ -92,7 +93,8 @@ async fn trust_options_control_certificate_verification() {
         ("plain", "-tls1_3", root("bare"), 502),
         ("expired", "-tls1_3", root("expired"), 502),
     ];
-    let (mut servers, mut listeners) = (Vec::new(), Vec::new());
+    let mut servers = Vec::new();
+    let mut listeners = Vec::new();
     for (n, (cert, version, tls, _)) in cases.iter().enumerate() {
         let (addr, server) = pki.serve(cert, version).await;
         let addr = format!("https://localhost:{}", addr.port());
@@ -122,7 +124,8 @@ async fn a_client_gets_its_first_curve() {
     require!("openssl");
     let pki = Pki::new();
     pki.self_signed("node", "rsa:2048", "");
-    let (cert, key) = (pki.path("node.pem"), pki.path("node.key"));
+    let cert = pki.path("node.pem");
+    let key = pki.path("node.key");
     let mut flags = vec![format!("--upstream.tls.client-cas={cert}")];
     for port in ["proxy", "upstream"] {
         flags.extend([format!("--{port}.tls.cert={cert}"), format!("--{port}.tls.key={key}")]);
@@ -209,7 +212,8 @@ fn unusable_keys_are_reported_with_a_hint() {
         ("good.pem", "other.key", "certificate and key do not match"),
         ("good.der", "good.key", "openssl x509 -inform der"),
     ] {
-        let (cert, key) = (pki.path(cert), pki.path(key));
+        let cert = pki.path(cert);
+        let key = pki.path(key);
         let output = run(piko(), &["server", "--proxy.tls.cert", &cert, "--proxy.tls.key", &key]);
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(stderr.contains(message), "{stderr}");

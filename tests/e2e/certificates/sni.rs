@@ -82,8 +82,8 @@ pub(crate) async fn tls_service(
     key: &str,
     inner: SocketAddr,
 ) -> (SocketAddr, AbortOnDropHandle<()>) {
-    let (chain, key) =
-        (vec![CertificateDer::from_pem_file(cert).unwrap()], PrivateKeyDer::from_pem_file(key).unwrap());
+    let chain = vec![CertificateDer::from_pem_file(cert).unwrap()];
+    let key = PrivateKeyDer::from_pem_file(key).unwrap();
     let builder = ServerConfig::builder_with_provider(piko_net::tls::provider());
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let acceptor = TlsAcceptor::from(Arc::new(builder.with_single_cert(chain, key).unwrap()));
@@ -107,7 +107,8 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
     let (db, db_key) = self_signed(dir.path(), "db", "db.test");
     // Only the service has this one.
     let (vault, vault_key) = self_signed(dir.path(), "vault", "vault.test");
-    let (web, raw) = (Service::start("the-web-service").await, Service::start("the-tcp-service").await);
+    let web = Service::start("the-web-service").await;
+    let raw = Service::start("the-tcp-service").await;
     let (vault_addr, _vault) = tls_service(&vault, &vault_key, raw.addr).await;
     let (greeter, _greeter) = crate::tunnels::public_ports::service().await;
 
@@ -172,8 +173,8 @@ async fn one_port_serves_https_tcp_endpoints_and_agents() {
     old.write_all(&[&hello.concat()[..], b"\0\0\0\x0f\0\x0d\0\0\x0aolder.test"].concat()).await.unwrap();
     assert_eq!(within("the greeting", old.read_u8()).await.unwrap(), b'h');
 
-    let (url, root) =
-        (format!("--connect.url=https://{}", node.proxy), format!("--connect.tls.root-cas={wildcard}"));
+    let url = format!("--connect.url=https://{}", node.proxy);
+    let root = format!("--connect.tls.root-cas={wildcard}");
     let args = ["forward", "tcp", "-", "db", &url, &root, "--connect.tls.server-name=agents.piko.test"];
     let refusal = String::from_utf8(piko_test_support::program::run(piko(), &args).stderr).unwrap();
     assert!(

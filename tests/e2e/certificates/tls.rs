@@ -168,8 +168,10 @@ async fn client_certificates_are_required_when_configured() {
     }
     let node = start(&[], &flags);
     let service = Service::start("one").await;
-    let (cert, key) = (files.path("cert").display().to_string(), files.path("key").display().to_string());
-    let (ca, own) = (files.path("ca"), ["--cert", &cert, "--key", &key]);
+    let cert = files.path("cert").display().to_string();
+    let key = files.path("key").display().to_string();
+    let ca = files.path("ca");
+    let own = ["--cert", &cert, "--key", &key];
     let ready = format!("https://localhost:{}/ready", node.admin.port());
     eventually("the node is ready", || async {
         curl(&ca, &ready, &own).await.ok()?.contains("200").then_some(())
@@ -371,7 +373,9 @@ async fn with_client_cas(files: &Files, file: &str) -> Node {
 
 #[tokio::test]
 async fn removing_a_client_ca_closes_its_tunnels_and_no_others() {
-    let (kept, removed, service) = (Files::make(), Files::make(), Service::start("one").await);
+    let kept = Files::make();
+    let removed = Files::make();
+    let service = Service::start("one").await;
     let cas = [&kept, &removed].map(|files| std::fs::read_to_string(files.path("ca")).unwrap());
     std::fs::write(kept.path("clients"), cas.concat()).unwrap();
     let node = with_client_cas(&kept, "clients").await;
@@ -391,7 +395,8 @@ async fn removing_a_client_ca_closes_its_tunnels_and_no_others() {
 
 #[tokio::test]
 async fn a_certificate_without_client_auth_is_named() {
-    let (files, service) = (Files::make(), Service::start("one").await);
+    let files = Files::make();
+    let service = Service::start("one").await;
     let node = with_client_cas(&files, "ca").await;
     let flags = [("root-cas", "ca"), ("cert", "server-only"), ("key", "key")];
     let agent = agent(

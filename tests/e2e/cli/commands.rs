@@ -72,11 +72,13 @@ fn unreachable_server_exits_with_69() {
 #[test]
 fn migrate_renames_legacy_keys() {
     let dir = tempfile::tempdir().unwrap();
-    let (old, new) = (dir.path().join("old.yaml"), dir.path().join("new.yaml"));
+    let old = dir.path().join("old.yaml");
+    let new = dir.path().join("new.yaml");
     let text = "proxy:\n  gateway_timeout: 15s\nauth:\n  token_hmac_secret_key: 0123456789abcdef0123456789abcdef\n\
                 gossip:\n  bind_addr: 127.0.0.1:8003\nusage:\n  disable: true\n";
     std::fs::write(&old, text).unwrap();
-    let (old, new) = (old.to_str().unwrap(), new.to_str().unwrap());
+    let old = old.to_str().unwrap();
+    let new = new.to_str().unwrap();
     let output = run(piko(), &["migrate", old, "--out", new]);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.success(), "{stderr}");
@@ -94,9 +96,11 @@ fn migrate_renames_legacy_keys() {
 #[test]
 fn migrate_keeps_and_rejects_a_short_secret() {
     let dir = tempfile::tempdir().unwrap();
-    let (old, new) = (dir.path().join("old.yaml"), dir.path().join("new.yaml"));
+    let old = dir.path().join("old.yaml");
+    let new = dir.path().join("new.yaml");
     std::fs::write(&old, "upstream:\n  auth:\n    hmac_secret_key: my-secret-key\n").unwrap();
-    let (old, new) = (old.to_str().unwrap(), new.to_str().unwrap());
+    let old = old.to_str().unwrap();
+    let new = new.to_str().unwrap();
     let output = run(piko(), &["migrate", old, "--out", new]);
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(78), "{stderr}");

@@ -541,7 +541,8 @@ async fn a_reload_reads_included_files_too() {
 #[test]
 fn another_tools_file_is_recognized_and_migrated() {
     let dir = tempfile::tempdir().unwrap();
-    let (frp, migrated_file) = (dir.path().join("frpc.toml"), dir.path().join("agent.yaml"));
+    let frp = dir.path().join("frpc.toml");
+    let migrated_file = dir.path().join("agent.yaml");
     let text =
         "serverAddr = \"gateway.example\"\n[[proxies]]\nname = \"web\"\ntype = \"http\"\nlocalPort = 80\n";
     std::fs::write(&frp, text).unwrap();

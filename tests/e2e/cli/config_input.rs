@@ -25,7 +25,9 @@ pub(crate) struct Outcome {
 impl WorkDir {
     pub(crate) fn with(files: &[(&str, &str)]) -> WorkDir {
         let dir = WorkDir(tempfile::tempdir().unwrap());
-        files.iter().for_each(|(name, text)| dir.write(name, text));
+        for (name, text) in files {
+            dir.write(name, text);
+        }
         dir
     }
 
@@ -70,8 +72,10 @@ fn two_spellings_with_different_values_are_an_error_that_names_both() {
         ("old.yaml", old),
         ("split.yaml", &format!("{current}include: old.yaml\n")),
     ]);
-    let (variable, old_variable) = ("PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY", "PIKO_AUTH_TOKEN_HMAC_SECRET_KEY");
-    let (flag, old_flag) = ("--upstream.auth.hmac-secret-key", "--auth.token-hmac-secret-key");
+    let variable = "PIKO_UPSTREAM_AUTH_HMAC_SECRET_KEY";
+    let old_variable = "PIKO_AUTH_TOKEN_HMAC_SECRET_KEY";
+    let flag = "--upstream.auth.hmac-secret-key";
+    let old_flag = "--auth.token-hmac-secret-key";
     let print = |flags: &str| format!("config print --effective server -- {flags}");
     for (line, env, names) in [
         ("config check both.yaml".into(), vec![], ["both.yaml:5:3", "both.yaml:3:5"]),
@@ -272,7 +276,8 @@ fn a_relative_path_is_found_in_the_working_directory_then_beside_its_file() {
         dir.write(name, "");
     }
     let config = dir.effective("server", "--config.path=etc/server.yaml", &[]);
-    let (tls, root) = (&config["proxy"]["tls"], dir.path().display());
+    let tls = &config["proxy"]["tls"];
+    let root = dir.path().display();
     assert_eq!([&tls["cert"], &tls["key"], &tls["client_cas"]], ["etc/cert", "key", "missing"]);
     assert_eq!(config["proxy"]["error_pages"]["dir"], "etc/pages");
     assert_eq!(config["plugins"][0]["path"], "etc/more/a.wasm");

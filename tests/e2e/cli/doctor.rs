@@ -43,8 +43,8 @@ fn failed_checks(checks: &[Value]) -> Vec<String> {
 /// Starts a load balancer for the nodes' upstream ports.
 pub(crate) async fn round_robin(nodes: &[Node]) -> (SocketAddr, AbortOnDropHandle<()>) {
     let balancer = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, upstreams) =
-        (balancer.local_addr().unwrap(), Vec::from_iter(nodes.iter().map(|node| node.upstream)));
+    let addr = balancer.local_addr().unwrap();
+    let upstreams = Vec::from_iter(nodes.iter().map(|node| node.upstream));
     let task = AbortOnDropHandle::new(tokio::spawn(async move {
         for node in upstreams.into_iter().cycle() {
             let mut agent = balancer.accept().await.unwrap().0;
@@ -111,7 +111,8 @@ async fn agent_problems_are_detected() {
     let secret = "--upstream.auth.hmac-secret-key=a-secret-of-the-tests-of-32-bytes!!";
     let node = Node::start(piko(), &[], &[secret]);
     node.ready().await;
-    let (nobody, url) = (free_addr(), format!("--connect.url=http://{}", node.upstream));
+    let nobody = free_addr();
+    let url = format!("--connect.url=http://{}", node.upstream);
     let (checks, code) = doctor(&["agent", &url, &format!("--endpoints=my-endpoint/{nobody}")]);
     assert_eq!(code, Some(1));
     let (state, message) = check(&checks, "tunnel");
@@ -241,7 +242,8 @@ async fn server_reports_cluster_state_and_problems() {
     }
     assert!(check(&checks, "version").1.contains("on all nodes"));
     // A node that is not running, with its proxy port in use and an unreachable join address.
-    let (held, nobody) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), free_addr());
+    let held = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let nobody = free_addr();
     let ports = ["upstream", "admin", "cluster.gossip", "cluster.peer"];
     let mut flags: Vec<_> = ports.iter().map(|port| format!("--{port}.bind-addr={}", free_addr())).collect();
     flags.push(format!("--proxy.bind-addr={}", held.local_addr().unwrap()));
@@ -255,7 +257,8 @@ async fn server_reports_cluster_state_and_problems() {
 
 #[test]
 fn udp_services_are_skipped_and_routes_are_checked() {
-    let (dir, closed) = (tempfile::tempdir().unwrap(), free_addr().to_string());
+    let dir = tempfile::tempdir().unwrap();
+    let closed = free_addr().to_string();
     let path = dir.path().join("agent.yaml");
     let config = json!({"connect": {"url": format!("http://{closed}")}, "listeners": [
         {"endpoint_id": "dns", "addr": closed, "protocol": "udp"},
@@ -309,8 +312,9 @@ fn server_that_would_not_start_is_a_problem() {
 
 #[tokio::test]
 async fn listeners_are_decided_by_the_node_but_not_registered() {
-    let (dir, service, port) =
-        (tempfile::tempdir().unwrap(), Service::start("one").await, free_addr().port());
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start("one").await;
+    let port = free_addr().port();
     let flags =
         [format!("--upstream.auth.hmac-secret-key={KEY}"), format!("--proxy.ports.range={port}-{port}")];
     let node = Node::start(piko(), &[], &[&flags[0], &flags[1], "--log.level=debug"]);

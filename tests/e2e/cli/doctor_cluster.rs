@@ -13,8 +13,11 @@ use crate::piko;
 
 #[tokio::test]
 async fn nodes_that_should_be_members_are_counted_and_named() {
-    let (nodes, separate, gone) = (cluster(piko(), 2, &[]).await, cluster(piko(), 1, &[]).await, free_addr());
-    let (admin, separate) = (format!("--admin.bind-addr={}", nodes[0].admin), separate[0].gossip);
+    let nodes = cluster(piko(), 2, &[]).await;
+    let separate = cluster(piko(), 1, &[]).await;
+    let gone = free_addr();
+    let admin = format!("--admin.bind-addr={}", nodes[0].admin);
+    let separate = separate[0].gossip;
     for (third, state, text) in [
         (nodes[1].gossip, "good", "2 of 2 nodes".to_owned()),
         (gone, "warning", format!("2 of 3 nodes are in this node's cluster; no response from {gone}")),
@@ -48,7 +51,8 @@ fn an_ipv6_join_address_needs_no_port() {
 
 /// The admin port of a node whose clock is wrong, whose packets have stopped, and which keeps refusing connections.
 async fn respond(stream: TcpStream, count: u64) -> std::io::Result<()> {
-    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    let mut stream = BufReader::new(stream);
+    let mut head = String::new();
     while stream.read_line(&mut head).await? > 2 {}
     let body = match head.split([' ', '?']).nth(1) {
         Some("/metrics") => format!(
@@ -79,7 +83,8 @@ async fn gossip_and_clocks_are_reported_as_they_are_now() {
 async fn a_store_in_cluster_mode_is_named() {
     require!("redis-server");
     const MESSAGE: &str = "Redis Cluster is not supported";
-    let (addr, dir) = (free_addr(), tempfile::tempdir().unwrap());
+    let addr = free_addr();
+    let dir = tempfile::tempdir().unwrap();
     let settings = format!("port {}\ncluster-enabled yes\ncluster-port {}", addr.port(), free_addr().port());
     let _store = redis::run(addr, dir.path(), &settings, &[]).await;
     let file = dir.path().join("server.yaml");

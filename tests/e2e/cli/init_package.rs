@@ -33,7 +33,8 @@ fn the_service_needs_no_file_that_only_root_can_read() {
         printed.contains("systemctl restart piko-server") && printed.contains("--expires 365d"),
         "{printed}"
     );
-    let (config, environment) = (read(&dir, "server.yaml"), read(&dir, "server.env"));
+    let config = read(&dir, "server.yaml");
+    let environment = read(&dir, "server.env");
     assert!(config.contains("agents.piko.test") && !config.contains("secret_file"), "{config}");
     assert!(environment.strip_prefix(ENVIRONMENT).unwrap().starts_with("\nPIKO_CLUSTER_SECRET="));
     assert_eq!(std::fs::metadata(dir.path().join("server.env")).unwrap().permissions().mode() & 0o777, 0o600);

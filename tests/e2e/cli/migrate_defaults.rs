@@ -62,16 +62,18 @@ fn frp_proxy_plugins_are_a_loss_that_points_to_destinations() {
 
 #[tokio::test]
 async fn static_files_of_frp_are_served_with_their_login() {
-    let (dir, other) = (WorkDir::with(&[("a.txt", "first")]), WorkDir::with(&[("a.txt", "second")]));
+    let dir = WorkDir::with(&[("a.txt", "first")]);
+    let other = WorkDir::with(&[("a.txt", "second")]);
     let plugin = |dir: &WorkDir| format!("type: static_file, localPath: {:?}", dir.path());
-    let (open, closed) = (plugin(&dir), plugin(&other));
+    let open = plugin(&dir);
+    let closed = plugin(&other);
     let file = format!(
         "proxies: [{{name: a, plugin: {{{open}}}}}, {{name: b, plugin: {{{closed}, httpUser: u, httpPassword: p}}}}]"
     );
     dir.write("agent.yaml", &migrate("frpc.yaml", &file).0.stdout);
     let nodes = cluster(piko(), 1, &[]).await;
-    let (config, url) =
-        (dir.path().join("agent.yaml"), format!("--connect.url=http://{}", nodes[0].upstream));
+    let config = dir.path().join("agent.yaml");
+    let url = format!("--connect.url=http://{}", nodes[0].upstream);
     let _agent =
         Program::start(piko(), &["agent".into(), format!("--config.path={}", config.display()), url]);
     nodes[0].upstreams(2).await;

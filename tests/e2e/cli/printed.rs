@@ -99,7 +99,8 @@ async fn init_leads_to_shared_services_and_a_revoked_token() {
     let url = published(&second, "url").await;
     assert!(url.starts_with("https://app-"), "{url}");
     shell.prints(&format!("curl {url}"), BODY).await;
-    let (url, login) = (published(&private, "url").await, command("PIKO_BASIC_AUTH"));
+    let url = published(&private, "url").await;
+    let login = command("PIKO_BASIC_AUTH");
     shell.prints(&format!("curl -i {url}"), "www-authenticate").await;
     shell.prints(&format!("curl {url} -u {}", login.split(['=', ' ']).nth(1).unwrap()), BODY).await;
     shell.prints(&format!("curl --connect-to ::127.0.0.1: {}", published(&ssh, "address").await), BODY).await;
@@ -132,7 +133,8 @@ async fn init_leads_to_shared_services_and_a_revoked_token() {
 }
 
 async fn local_node() -> (Node, Shell) {
-    let (node, mut shell) = (Node::start(piko(), &[], &[]), Shell::new());
+    let node = Node::start(piko(), &[], &[]);
+    let mut shell = Shell::new();
     node.ready().await;
     shell.profile += &format!("export PIKO_CONNECT_URL=http://{}\n", node.upstream);
     (node, shell)
@@ -141,12 +143,14 @@ async fn local_node() -> (Node, Shell) {
 #[tokio::test]
 async fn suggestions_work_on_a_local_node() {
     require!("curl");
-    let ((node, shell), service) = (local_node().await, Service::start(BODY).await);
+    let (node, shell) = local_node().await;
+    let service = Service::start(BODY).await;
     for name in ["", "Shop", "my_app", "api.dev", "'*.s3'"] {
         let agent = shell.on_terminal(&format!("piko agent http {name} {}", service.addr));
         shell.prints(&suggestion(&agent).await, BODY).await;
     }
-    let (agent, local) = (shell.on_terminal(&format!("piko agent tcp db {}", service.addr)), free_addr());
+    let agent = shell.on_terminal(&format!("piko agent tcp db {}", service.addr));
+    let local = free_addr();
     let _forward = shell.start(&suggestion(&agent).await.replace("127.0.0.1:9000", &local.to_string()));
     shell.prints(&format!("curl {local}"), BODY).await;
     let agent = shell.start(&format!("piko agent http app {}", service.addr));
@@ -155,7 +159,8 @@ async fn suggestions_work_on_a_local_node() {
 
 #[tokio::test]
 async fn agent_warns_about_a_closed_port_and_a_preempted_timeout() {
-    let ((_node, shell), closed) = (local_node().await, free_addr());
+    let (_node, shell) = local_node().await;
+    let closed = free_addr();
     let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = open.local_addr().unwrap();
     let agent = shell.start(&format!("piko agent http app {addr} --route /api={closed} --timeout 20m"));
@@ -167,7 +172,8 @@ async fn agent_warns_about_a_closed_port_and_a_preempted_timeout() {
 
 #[tokio::test]
 async fn a_command_cannot_drop_a_guard_of_the_file() {
-    let ((_node, shell), port) = (local_node().await, free_addr().port());
+    let (_node, shell) = local_node().await;
+    let port = free_addr().port();
     let command = |listener: &str| format!("piko agent http {listener} --config.path agent.yaml");
     for (key, value) in
         [("basic_auth", "'a:b'"), ("logins", "[{name: staff}]"), ("allow_ips", "[10.0.0.0/8]")]
@@ -186,7 +192,8 @@ async fn a_command_cannot_drop_a_guard_of_the_file() {
 #[tokio::test]
 async fn url_from_a_domain_has_the_port() {
     require!("curl");
-    let (node, shell) = (Node::start(piko(), &[], &["--proxy.domains=piko.localhost"]), Shell::new());
+    let node = Node::start(piko(), &[], &["--proxy.domains=piko.localhost"]);
+    let shell = Shell::new();
     node.ready().await;
     let service = Service::start(BODY).await;
     let agent =
@@ -198,7 +205,9 @@ async fn url_from_a_domain_has_the_port() {
 
 #[tokio::test]
 async fn shared_address_is_probed_once() {
-    let ((_node, shell), shared, last) = (local_node().await, free_addr(), free_addr());
+    let (_node, shell) = local_node().await;
+    let shared = free_addr();
+    let last = free_addr();
     let agent = shell.start(&format!("piko agent --endpoints a/{shared},b/{shared},c/{last}"));
     agent.line_with(&format!("nothing is listening on {last}")).await;
     assert_eq!(agent.log().matches("nothing is listening").count(), 2);

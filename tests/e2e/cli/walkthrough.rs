@@ -120,8 +120,8 @@ async fn the_demo_runs_a_whole_cluster() {
     };
     let started = tokio::time::timeout(4 * piko_test_support::DEADLINE, started).await;
     assert!(started.is_ok(), "the demo prints its instructions: {}", demo.log());
-    let (proxy, upstream): (_, std::net::SocketAddr) =
-        (([127, 0, 0, 1], base).into(), ([127, 0, 0, 1], base + 1).into());
+    let proxy = ([127, 0, 0, 1], base).into();
+    let upstream: std::net::SocketAddr = ([127, 0, 0, 1], base + 1).into();
     for _ in 0..6 {
         let response = get(proxy, "/x", &[("x-piko-endpoint", "my-endpoint")]).await.unwrap();
         assert!(response.text().contains("GET /x"), "{}", response.text());

@@ -61,10 +61,12 @@ struct Recovery {
 impl Recovery {
     async fn start() -> Recovery {
         let nodes = cluster(piko(), 3, &["--health.base-time=100ms", "--health.max-time=100ms"]).await;
-        let (healthy, failing) = (Service::start("well").await, Service::start("ill").await);
+        let healthy = Service::start("well").await;
+        let failing = Service::start("ill").await;
         failing.respond_with(503);
         let start = |n: usize, addr| agent(piko(), nodes[n].upstream, &format!("my-endpoint/{addr}"), &[]);
-        let (good, bad) = ([2, 2].map(|n| start(n, healthy.addr)), [0, 1].map(|n| start(n, failing.addr)));
+        let good = [2, 2].map(|n| start(n, healthy.addr));
+        let bad = [0, 1].map(|n| start(n, failing.addr));
         eventually("both upstreams are ejected", || async {
             statuses(&nodes, 12).await;
             (count_ejected(&nodes).await == 2).then_some(())
@@ -196,7 +198,8 @@ async fn last_upstream_is_never_ejected() {
 async fn ejection_affects_only_the_failing_listener() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
-    let (one, two) = (Service::start("one").await, Service::start("two").await);
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
     let endpoints = |mine: std::net::SocketAddr, other| format!("my-endpoint/{mine},other/{other}");
     let _first = agent(piko(), node.upstream, &endpoints(free_addr(), one.addr), &[]);
     let _second = agent(piko(), node.upstream, &endpoints(two.addr, two.addr), &[]);

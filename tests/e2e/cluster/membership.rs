@@ -259,7 +259,8 @@ async fn idempotent_relayed_requests_are_retried_when_their_agent_dies() {
         };
         let mut dies = start(far, addr);
         let spawn_request = |method: &'static str| {
-            let (proxy, body) = (near.proxy, if method == "PUT" { "twice" } else { "" });
+            let proxy = near.proxy;
+            let body = if method == "PUT" { "twice" } else { "" };
             tokio::spawn(async move {
                 send(proxy, method, "/", &[("x-piko-endpoint", endpoint)], Bytes::from(body)).await.unwrap()
             })
@@ -272,7 +273,8 @@ async fn idempotent_relayed_requests_are_retried_when_their_agent_dies() {
             known.await.then_some(first)
         })
         .await;
-        let (put, post) = (spawn_request("PUT"), spawn_request("POST"));
+        let put = spawn_request("PUT");
+        let post = spawn_request("POST");
         eventually("all requests are in flight", || async { (received.load(SeqCst) == 3).then_some(()) })
             .await;
         let other_agent = other.map(|node| start(node, service.addr));

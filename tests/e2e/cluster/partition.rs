@@ -194,8 +194,9 @@ async fn cluster_works_when_udp_is_blocked() {
     };
     let _stays = agent("far");
     wait_for_status(&lan, 1, "far", "200").await;
-
-    (1..=3).for_each(|host| drop_udp(&lan, host, true));
+    for host in 1..=3 {
+        drop_udp(&lan, host, true);
+    }
     // Wait longer than memberlist's failure detection takes.
     for _ in 0..12 {
         tokio::time::sleep(std::time::Duration::from_secs(1)).await;
@@ -216,8 +217,9 @@ async fn cluster_works_when_udp_is_blocked() {
     nodes.push(lan.start(2, piko(), &["server", &join, secret]));
     wait_for_status(&lan, 1, "far", "200").await;
     wait_for_statuses(&lan, 1, &["active"; 3]).await;
-
-    (1..=3).for_each(|host| drop_udp(&lan, host, false));
+    for host in 1..=3 {
+        drop_udp(&lan, host, false);
+    }
     for host in 1..=3 {
         wait_for_statuses(&lan, host, &["active"; 3]).await;
         wait_for_links(&lan, host, 2).await;

@@ -55,7 +55,8 @@ async fn reload_applies_the_log_level_and_lists_restart_keys() {
 #[tokio::test]
 async fn node_shuts_down_while_a_reload_compiles() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, slow) = (dir.path().join("server.yaml"), dir.path().join("slow.wasm"));
+    let file = dir.path().join("server.yaml");
+    let slow = dir.path().join("slow.wasm");
     assert!(run(Path::new("mkfifo"), &[slow.to_str().unwrap()]).status.success());
     std::fs::write(&file, "").unwrap();
     let mut node = Node::start(piko(), &[], &["--config.path", file.to_str().unwrap()]);
@@ -164,14 +165,17 @@ async fn reload_via_the_admin_port_needs_a_token() {
     let key = "0123456789abcdef0123456789abcdef";
     let flag = format!("--admin.auth.hmac-secret-key={key}");
     let node = Node::start(piko(), &[], &["--config.path", config, &flag]);
-    let (key_file, token) = (dir.path().join("key"), dir.path().join("token"));
+    let key_file = dir.path().join("key");
+    let token = dir.path().join("token");
     std::fs::write(&key_file, key).unwrap();
-    let (key_file, token) = (key_file.to_str().unwrap(), token.to_str().unwrap());
+    let key_file = key_file.to_str().unwrap();
+    let token = token.to_str().unwrap();
     let made = run(piko(), &["token", "new", "--admin", "--key-file", key_file, "--out", token]);
     assert!(made.status.success(), "{made:?}");
     eventually("the node responds", || async { get(node.proxy, "/", &[]).await.ok() }).await;
     assert_eq!(reload(&node, None).0, Some(77));
-    let (proxy, shop) = (node.proxy, [("host", "shop.two.example")]);
+    let proxy = node.proxy;
+    let shop = [("host", "shop.two.example")];
     let code_of = async || get(proxy, "/", &shop).await.unwrap().header("x-piko-error").to_owned();
     assert_eq!(code_of().await, "missing_endpoint");
     write("proxy: {domains: [two.example]}\ngrace_period: 9s\n");
@@ -196,9 +200,11 @@ async fn reload_fixes_a_wrong_jwks_endpoint() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("server.yaml");
     let key = "0123456789abcdef0123456789abcdef";
-    let (key_file, token) = (dir.path().join("key"), dir.path().join("token"));
+    let key_file = dir.path().join("key");
+    let token = dir.path().join("token");
     std::fs::write(&key_file, key).unwrap();
-    let (key_file, token) = (key_file.to_str().unwrap(), token.to_str().unwrap());
+    let key_file = key_file.to_str().unwrap();
+    let token = token.to_str().unwrap();
     let made = run(piko(), &["token", "new", "--admin", "--key-file", key_file, "--out", token]);
     assert!(made.status.success(), "{made:?}");
     let write = |auth: &str| {

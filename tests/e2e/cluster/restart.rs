@@ -111,7 +111,8 @@ async fn new_requests_are_served_while_a_slow_download_finishes() {
         assert!(deployment.stopping().ended("it exits").await.success());
     };
     let download = request(&format!("/bytes/{DOWNLOAD}"));
-    let (http, tcp) = ([download.as_str()], [TCP, &download]);
+    let http = [download.as_str()];
+    let tcp = [TCP, &download];
     tokio::join!(check(false, &http), check(true, &http), check(false, &tcp), check(true, &tcp));
 }
 
@@ -134,7 +135,8 @@ async fn restart_of_the_only_agent_under_steady_traffic_loses_nothing() {
 async fn agent_with_a_replacement_keeps_its_idle_connections() {
     let check = async |node_of_replacement: usize| {
         let nodes = cluster(piko(), 2, &[]).await;
-        let (old, new) = (Service::start("old").await, Service::start("new").await);
+        let old = Service::start("old").await;
+        let new = Service::start("new").await;
         let stopping = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", old.addr), &[GRACE]);
         nodes[0].routes("my-endpoint", 200).await;
         let mut socket = websocket(nodes[0].proxy).await;

@@ -39,7 +39,8 @@ async fn the_secret_rotates_node_by_node_and_logins_survive() {
     let mut setup = setup(2).await;
     let mut browser = Browser::new(&setup);
     browser.follow(SHOP, 4).await;
-    let (unused, mut cookies) = (browser.cookies.clone(), browser.cookies);
+    let unused = browser.cookies.clone();
+    let mut cookies = browser.cookies;
     let steps = [
         json!({"secret": OLD, "accepted_secret": NEW}),
         json!({"secret": NEW, "accepted_secret": OLD}),

@@ -166,12 +166,14 @@ async fn peer_port_rejects_unauthenticated_peers() {
 /// Starts a TCP relay to a peer port that records all traffic.
 async fn tap(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, captured) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<u8>>>::default());
+    let addr = listener.local_addr().unwrap();
+    let captured = Arc::<Mutex<Vec<u8>>>::default();
     let all = captured.clone();
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let Ok(far) = TcpStream::connect(to).await else { continue };
-            let (near, far) = (near.into_split(), far.into_split());
+            let near = near.into_split();
+            let far = far.into_split();
             for (mut from, mut to) in [(near.0, far.1), (far.0, near.1)] {
                 let all = all.clone();
                 tokio::spawn(async move {
@@ -194,7 +196,8 @@ async fn peer_traffic_is_encrypted_with_a_secret() {
     for (more, readable) in [(&[SECRET][..], false), (&[], true)] {
         let first = Node::start(piko(), &[], more);
         first.ready().await;
-        let (bind, mut captured) = (free_addr(), None);
+        let bind = free_addr();
+        let mut captured = None;
         let (wire, recording) = tap(bind).await;
         captured.replace(recording);
         let flags =

@@ -102,7 +102,9 @@ async fn rolling_restarts_of_three_nodes_lose_nothing() {
     let mut nodes = cluster(piko(), 3, &["--shutdown-delay=200ms"]).await;
     // Each node joins all the others, or the first would restart as a separate cluster.
     let gossip: Vec<_> = nodes.iter().map(|node| node.gossip).collect();
-    nodes.iter_mut().for_each(|node| node.join_next(&gossip));
+    for node in &mut nodes {
+        node.join_next(&gossip);
+    }
     let conf = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/demo/config/nginx.conf");
     let nginx = piko_test_support::nginx::Nginx::start(&conf, &nodes).await;
     let service = Service::start("one").await;
@@ -113,7 +115,8 @@ async fn rolling_restarts_of_three_nodes_lose_nothing() {
     }
     // Acts like a load balancer that honors /ready: it skips the node that is shutting down.
     let draining = Arc::new(AtomicUsize::new(usize::MAX));
-    let (skip, turn) = (draining.clone(), AtomicUsize::new(0));
+    let skip = draining.clone();
+    let turn = AtomicUsize::new(0);
     let proxies: Vec<_> = nodes.iter().map(|node| node.proxy).collect();
     let load = Load::start(8, move || {
         loop {
@@ -280,13 +283,16 @@ async fn relayed_websocket_gets_a_close_frame_when_the_peer_exits() {
 #[tokio::test]
 async fn idle_streams_do_not_delay_nodes_that_stop_together() {
     let mut nodes = cluster(piko(), 2, &["--grace-period=10m"]).await;
-    let (service, mut open) = (Service::start("one").await, Vec::new());
+    let service = Service::start("one").await;
+    let mut open = Vec::new();
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
     for node in &nodes {
         node.routes("my-endpoint", 200).await;
         open.push(websocket(node.proxy).await);
     }
-    nodes.iter().for_each(|node| node.program.signal("TERM"));
+    for node in nodes.iter() {
+        node.program.signal("TERM");
+    }
     for node in &mut nodes {
         assert!(node.program.ended("the node stops").await.success());
     }
@@ -351,7 +357,8 @@ async fn partially_received_request_is_served_during_shutdown() {
     let node = Node::start(piko(), &[], &[]);
     node.ready().await;
     let connect = || tokio::net::TcpStream::connect(node.proxy);
-    let (mut silent, mut slow) = (connect().await.unwrap(), connect().await.unwrap());
+    let mut silent = connect().await.unwrap();
+    let mut slow = connect().await.unwrap();
     slow.write_all(b"GET / HTTP/1.1\r\nHost: no").await.unwrap();
     node.program.signal("TERM");
     assert_eq!(silent.read(&mut [0; 9]).await.unwrap(), 0, "connections without a request have ended");

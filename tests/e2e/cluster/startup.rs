@@ -177,7 +177,8 @@ async fn a_node_that_lists_only_its_advertised_address_checks_that_it_is_its_own
 
 #[tokio::test]
 async fn a_node_with_the_id_of_a_third_stays_closed_and_takes_none_of_its_commands() {
-    let (id, key) = ("--cluster.node-id=copied", format!("--admin.auth.hmac-secret-key={KEY}"));
+    let id = "--cluster.node-id=copied";
+    let key = format!("--admin.auth.hmac-secret-key={KEY}");
     let other = Node::start(piko(), &[], &[SECRET, &key, "--admin.open-probes=true"]);
     other.ready().await;
     let first = Node::start(piko(), &[other.gossip], &[SECRET, id]);

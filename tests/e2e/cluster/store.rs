@@ -43,9 +43,11 @@ async fn counters_and_kv_are_exact_across_nodes() {
     require!("redis-server");
     let redis = Redis::start().await;
     let (nodes, _dir) = start(&redis, "deny").await;
-    let (first, second) = (nodes[0].proxy, nodes[1].proxy);
+    let first = nodes[0].proxy;
+    let second = nodes[1].proxy;
     let race = async |script: &'static str| {
-        let (here, there) = (spawn_evals(first, 20, script), spawn_evals(second, 20, script));
+        let here = spawn_evals(first, 20, script);
+        let there = spawn_evals(second, 20, script);
         [here.join_all().await, there.join_all().await].concat()
     };
     for script in ["counter-add quota", "kv-increment hits"] {
@@ -113,7 +115,8 @@ async fn outage_with_allow_counts_on_each_node() {
 #[tokio::test]
 async fn a_store_with_a_private_ca_requires_the_client_certificate() {
     require!("redis-server");
-    let (dir, addr) = (tempfile::tempdir().unwrap(), free_addr());
+    let dir = tempfile::tempdir().unwrap();
+    let addr = free_addr();
     let mut params = rcgen::CertificateParams::default();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     params.distinguished_name.push(rcgen::DnType::CommonName, "Store CA");
@@ -145,9 +148,13 @@ async fn a_store_with_a_private_ca_requires_the_client_certificate() {
 #[tokio::test]
 async fn nodes_follow_a_sentinel_failover() {
     require!("redis-server");
-    let (mut primary, dir) = (Redis::start().await, tempfile::tempdir().unwrap());
-    let (first, second, sentinel) = (primary.addr, free_addr(), free_addr());
-    let (password, of_primary) = (Redis::PASSWORD, format!("{} {}", first.ip(), first.port()));
+    let mut primary = Redis::start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let first = primary.addr;
+    let second = free_addr();
+    let sentinel = free_addr();
+    let password = Redis::PASSWORD;
+    let of_primary = format!("{} {}", first.ip(), first.port());
     let config = format!(
         "port {}\nreplicaof {of_primary}\nmasterauth {password}\nrequirepass {password}",
         second.port()

@@ -52,7 +52,8 @@ async fn last_release_interoperates_with_the_current_build() {
     }
 
     // An attempt to resume at the earlier node costs nothing.
-    let (line, balancer) = (Line::new(1 << 20), tokio::sync::watch::Sender::new(new.upstream));
+    let line = Line::new(1 << 20);
+    let balancer = tokio::sync::watch::Sender::new(new.upstream);
     let addr = line.to_current(balancer.subscribe()).await;
     let _resuming = agent(piko(), addr, &behind("app"), &["--connect.tunnels=1"]);
     new.routes("app", 200).await;

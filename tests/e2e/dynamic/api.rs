@@ -12,7 +12,8 @@ async fn a_write_is_in_effect_on_every_node_when_it_returns() {
     require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(2, &redis, json!({})).await;
-    let (_agent, [first, second]) = (cluster.agent(&["shop"], &[]), [0, 1].map(|n| &cluster.nodes[n]));
+    let _agent = cluster.agent(&["shop"], &[]);
+    let [first, second] = [0, 1].map(|n| &cluster.nodes[n]);
     reaches(second, "shop", "200").await;
 
     let planned = call(first, "PUT /config/endpoints/shop?dry_run", PRIVATE).await;
@@ -27,8 +28,8 @@ async fn a_write_is_in_effect_on_every_node_when_it_returns() {
         2
     );
     assert_eq!(outcome(second, "shop").await, "access_denied");
-    let (read, etag) =
-        (call_with(second, "GET /config/endpoints/shop", &[], "").await, created.header("etag"));
+    let read = call_with(second, "GET /config/endpoints/shop", &[], "").await;
+    let etag = created.header("etag");
     assert_eq!(
         (body(&read), read.header("etag")),
         (json!({ "access": { "allow_ips": ["10.8.0.0/16"] } }), etag)
@@ -110,7 +111,8 @@ async fn the_file_wins_and_required_endpoints_wait_for_their_entry() {
     let endpoints = json!({ "fixed": {}, "ops-*": denied, "s*": { "max_body": "1MiB" } });
     let config = json!({ "dynamic": { "required": ["*"] }, "proxy": { "endpoints": endpoints } });
     let cluster = Cluster::with_store(1, &redis, config).await;
-    let (_agent, node) = (cluster.agent(&["fixed", "ops-db", "shop"], &[]), &cluster.nodes[0]);
+    let _agent = cluster.agent(&["fixed", "ops-db", "shop"], &[]);
+    let node = &cluster.nodes[0];
     reaches(node, "fixed", "200").await;
     assert_eq!(outcome(node, "shop").await, "policy_unavailable", "a pattern in the file is not its entry");
     assert_eq!(
@@ -136,9 +138,10 @@ async fn a_write_leaves_the_limits_and_connections_of_other_entries_alone() {
     let redis = Redis::start().await;
     let cluster =
         Cluster::with_store(1, &redis, json!({ "proxy": { "ports": { "bind_ip": "127.0.0.1" } } })).await;
-    let (node, port) = (&cluster.nodes[0], free_addr());
-    let (url, service) =
-        (format!("--connect.url=http://{}", node.upstream), cluster.service.addr.to_string());
+    let node = &cluster.nodes[0];
+    let port = free_addr();
+    let url = format!("--connect.url=http://{}", node.upstream);
+    let service = cluster.service.addr.to_string();
     let _agents = (
         cluster.agent(&["shop"], &[]),
         Program::start(piko(), &["agent".into(), "tcp".into(), "db".into(), service, url]),
@@ -169,8 +172,8 @@ async fn apply_shows_a_diff_and_writes_all_entries_or_none() {
     require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, json!({})).await;
-    let (node, [file, token]) =
-        (&cluster.nodes[0], ["policies.yaml", "token"].map(|name| cluster.dir.path().join(name)));
+    let node = &cluster.nodes[0];
+    let [file, token] = ["policies.yaml", "token"].map(|name| cluster.dir.path().join(name));
     std::fs::write(&token, admin_token("write")).unwrap();
     let apply = |endpoints: &str, flags: &[&str]| {
         std::fs::write(&file, format!("proxy: {{endpoints: {{{endpoints}}}}}")).unwrap();

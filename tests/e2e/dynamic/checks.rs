@@ -44,7 +44,8 @@ async fn warnings_and_a_port_in_use_are_reported() {
     let redis = Redis::start().await;
     let cluster =
         Cluster::with_store(2, &redis, json!({ "proxy": { "ports": { "bind_ip": "127.0.0.1" } } })).await;
-    let (node, other) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let node = &cluster.nodes[0];
+    let other = &cluster.nodes[1];
     for response in [call(node, "PUT /config/endpoints/shop", PRIVATE).await, status(other).await] {
         assert!(response["warnings"].to_string().contains("trusted_proxies"), "{response}");
     }
@@ -60,7 +61,8 @@ async fn warnings_and_a_port_in_use_are_reported() {
     assert!(status(other).await["errors"].to_string().contains("is in use"));
     assert_eq!(call(node, "PUT /config/endpoints/blog", "{}").await["nodes"][1]["applied"], true);
 
-    let (url, token) = (format!("--server.url=http://{}", node.admin), cluster.dir.path().join("token"));
+    let url = format!("--server.url=http://{}", node.admin);
+    let token = cluster.dir.path().join("token");
     std::fs::write(&token, admin_token("write")).unwrap();
     let exit_code =
         || run(piko(), &["status", "config", &url, "--token-file", token.to_str().unwrap()]).status.code();
@@ -72,7 +74,8 @@ async fn warnings_and_a_port_in_use_are_reported() {
 #[tokio::test]
 async fn an_invalid_entry_keeps_its_addresses() {
     require!("nginx");
-    let (own, contested) = (free_addr().port(), free_addr().port());
+    let own = free_addr().port();
+    let contested = free_addr().port();
     let endpoints = json!({
         "shop": { "hosts": ["shop.org.test", "https://typo/"], "port": own },
         "previews": { "hosts": ["*.org.test"], "port": contested },
@@ -105,7 +108,8 @@ async fn the_tools_compile_the_document() {
     require!("nginx");
     let mut origin = Origin::new("<html>Sign in</html>");
     origin.start().await;
-    let (mut config, dir) = (origin.config(), tempfile::tempdir().unwrap());
+    let mut config = origin.config();
+    let dir = tempfile::tempdir().unwrap();
     config["dynamic"]["required"] = json!(["*"]);
     for port in ["proxy", "upstream", "admin"] {
         config[port]["bind_addr"] = free_addr().to_string().into();
@@ -144,8 +148,8 @@ async fn a_copied_key_and_a_released_domain_are_reported() {
     require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, json!({ "proxy": { "domains": ["test"] } })).await;
-    let (node, auth) =
-        (&cluster.nodes[0], json!({"hmac_secret_key": "a-key-that-both-of-these-tenants-have"}));
+    let node = &cluster.nodes[0];
+    let auth = json!({"hmac_secret_key": "a-key-that-both-of-these-tenants-have"});
     let tenant = |domain| {
         json!({"proxy": {"domains": [domain], "auth": auth}, "upstream": {"auth": auth}}).to_string()
     };

@@ -23,7 +23,8 @@ async fn an_export_of_0_5_or_a_lift_undoes_a_deletion_and_a_plain_write_does_not
     let redis = Redis::start().await;
     let mut cluster = Cluster::with_store(1, &redis, vendor::config()).await;
     create(&cluster.nodes[0], "acme").await;
-    let (token, export) = (token("acme", json!({})), cli(&cluster, &["export", "-"]).unwrap());
+    let token = token("acme", json!({}));
+    let export = cli(&cluster, &["export", "-"]).unwrap();
     let export = write_file(&cluster, "export", export.replace(r#","revocations":[]"#, ""));
 
     call(&cluster.nodes[0], "PUT /config", "{}").await;
@@ -47,10 +48,11 @@ async fn leaving_the_file_or_a_polled_document_ends_the_tokens_of_the_shared_key
     let mut origin = Origin::new("proxy: {tenants: {zenith: {}}}");
     origin.start().await;
     let mut config = vendor::config();
-    (config["dynamic"], config["proxy"]["tenants"]) =
-        (origin.config()["dynamic"].take(), json!({ "acme": {} }));
+    config["dynamic"] = origin.config()["dynamic"].take();
+    config["proxy"]["tenants"] = json!({ "acme": {} });
     let cluster = Cluster::start(1, config).await;
-    let (node, [acme, zenith]) = (&cluster.nodes[0], ["acme", "zenith"].map(|id| token(id, json!({}))));
+    let node = &cluster.nodes[0];
+    let [acme, zenith] = ["acme", "zenith"].map(|id| token(id, json!({})));
     assert!(accepts(node, "acme", &acme).await);
     assert_eq!(cluster.reload(0, |file| file["proxy"]["tenants"] = json!({})).await.status, 200);
     assert!(!accepts(node, "acme", &acme).await && accepts(node, "zenith", &zenith).await);
@@ -79,7 +81,8 @@ async fn a_restart_without_a_tenant_ends_its_tokens() {
 #[tokio::test]
 async fn a_successor_inherits_no_rate_limit_and_no_restored_entry() {
     require!("redis-server");
-    let (redis, other) = (Redis::start().await, Redis::start().await);
+    let redis = Redis::start().await;
+    let other = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
     let node = &cluster.nodes[0];
     call(node, "PUT /config/endpoints/*/shop", "{rate_limit: {requests: 1, per: 1h, by: endpoint}}").await;
@@ -100,7 +103,9 @@ async fn a_successor_inherits_no_rate_limit_and_no_restored_entry() {
 #[tokio::test]
 async fn a_restore_closes_and_names_what_an_agent_has_taken_since() {
     require!("redis-server");
-    let (redis, port, mut config) = (Redis::start().await, free_addr(), vendor::config());
+    let redis = Redis::start().await;
+    let port = free_addr();
+    let mut config = vendor::config();
     config["proxy"]["ports"] = json!({ "bind_ip": port.ip(), "range": format!("{0}-{0}", port.port()) });
     let cluster = Cluster::with_store(1, &redis, config).await;
     let node = &cluster.nodes[0];
@@ -125,7 +130,8 @@ async fn a_lift_admits_no_deleted_tenant_and_a_repeated_one_no_predecessor() {
     require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, vendor::config()).await;
-    let (node, lift) = (&cluster.nodes[0], "POST /revocations?tenant=acme&lift=true");
+    let node = &cluster.nodes[0];
+    let lift = "POST /revocations?tenant=acme&lift=true";
     create(node, "acme").await;
     call(node, "DELETE /config/tenants/acme", "").await;
     assert!(call_with(node, lift, &[], "").await.text().contains("put it back first"));

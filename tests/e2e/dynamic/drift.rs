@@ -10,8 +10,8 @@ async fn nodes_with_different_files_are_reported() {
         Cluster::start(2, json!({ "proxy": { "endpoints": { "shop": { "internal": true } } } })).await;
     let node = &cluster.nodes[0];
     let digests = async || {
-        let (status, overview) =
-            (call(node, "GET /status/config", "").await, call(node, "GET /status/overview", "").await);
+        let status = call(node, "GET /status/config", "").await;
+        let overview = call(node, "GET /status/overview", "").await;
         assert_eq!(status["nodes"][0]["source"], "file");
         (status["consistent"] == true, overview["nodes"][0]["digest"] == overview["nodes"][1]["digest"])
     };

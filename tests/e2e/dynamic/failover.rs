@@ -44,7 +44,9 @@ async fn a_killed_or_flushed_store_is_refilled() {
     }
 
     // Only a data directory has the entry now.
-    cluster.nodes.iter_mut().for_each(|node| node.program.kill());
+    for node in &mut cluster.nodes {
+        node.program.kill();
+    }
     cluster.nodes[0].restart();
     cluster.nodes[0].ready().await;
     assert_eq!(outcome(&cluster.nodes[0], "shop").await, "access_denied");
@@ -74,8 +76,11 @@ async fn a_node_that_starts_after_a_flush_does_not_trust_the_empty_store() {
 #[tokio::test]
 async fn a_stale_replica_neither_removes_nor_revives_an_entry() {
     require!("redis-server");
-    let (mut primary, dir, addr) = (Redis::start().await, tempfile::tempdir().unwrap(), free_addr());
-    let (port, password) = (primary.addr.port(), Redis::PASSWORD);
+    let mut primary = Redis::start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let addr = free_addr();
+    let port = primary.addr.port();
+    let password = Redis::PASSWORD;
     let config = format!(
         "port {}\nrequirepass {password}\nmasterauth {password}\nreplicaof 127.0.0.1 {port}",
         addr.port()

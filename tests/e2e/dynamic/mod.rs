@@ -42,8 +42,8 @@ fn body(response: &HttpResponse) -> Value {
 
 /// Sends a request to the admin port with a token that may write.
 async fn call_with(node: &Node, request: &str, headers: &[(&str, &str)], text: &str) -> HttpResponse {
-    let ((method, path), bearer) =
-        (request.split_once(' ').unwrap(), format!("Bearer {}", admin_token("write")));
+    let (method, path) = request.split_once(' ').unwrap();
+    let bearer = format!("Bearer {}", admin_token("write"));
     let headers = [&[("authorization", bearer.as_str())], headers].concat();
     send(node.admin, method, path, &headers, text.to_owned().into()).await.unwrap()
 }
@@ -138,7 +138,8 @@ impl Cluster {
     /// Its nodes poll so rarely that only a write, or a node that starts, makes them read the store.
     async fn with_store(nodes: usize, redis: &Redis, mut config: Value) -> Cluster {
         config["store"] = json!({ "url": redis.url(), "timeout": "10s" });
-        (config["dynamic"]["store"], config["dynamic"]["interval"]) = (true.into(), "1h".into());
+        config["dynamic"]["store"] = true.into();
+        config["dynamic"]["interval"] = "1h".into();
         Cluster::start(nodes, config).await
     }
 
@@ -170,7 +171,8 @@ impl Cluster {
     /// Connects an agent of `shop` that claims the host, with a token that `key` signs.
     fn claimant(&self, host: &str, key: &str) -> Program {
         let token = sign_with(key, json!({ "piko": { "endpoints": ["shop"], "hosts": [host] } }));
-        let (service, node) = (self.service.addr, self.nodes[0].upstream);
+        let service = self.service.addr;
+        let node = self.nodes[0].upstream;
         let args = format!(
             "agent http shop {service} --host={host} --connect.url=http://{node} --connect.token={token}"
         );

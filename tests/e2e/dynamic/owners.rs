@@ -13,7 +13,8 @@ async fn replace_owner(node: &Node, wanted: &Value, left: &str) {
     let warnings = call(node, "PATCH /config", &wanted.to_string()).await["warnings"].to_string();
     assert!(warnings.contains(&format!("endpoints/{left} is now closed")), "{warnings}");
     host_gives(node, entry["hosts"][0].as_str().unwrap(), "policy_unavailable").await;
-    let (now, mut wanted) = (call(node, "GET /config/export", "").await, wanted.clone());
+    let now = call(node, "GET /config/export", "").await;
+    let mut wanted = wanted.clone();
     entry["inherited"] = true.into();
     wanted["proxy"]["endpoints"][left] = entry;
     assert_eq!([&now["proxy"], &now["upstream"]], [&wanted["proxy"], &wanted["upstream"]]);
@@ -33,7 +34,8 @@ async fn exports_of_two_owners_of_one_id_never_mix_them() {
     let key = json!({ "auth": { "hmac_secret_key": vendor::VENDOR_SECRET } });
     call(node, "PUT /config/tenants/acme", &json!({ "upstream": key }).to_string()).await;
     call(node, "PUT /config/endpoints/acme/wiki", "{hosts: [wiki.second.test]}").await;
-    let (second, of_second) = (export().await, token("acme", json!({})));
+    let second = export().await;
+    let of_second = token("acme", json!({}));
 
     replace_owner(node, &first, "acme/wiki").await;
     call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
@@ -66,11 +68,13 @@ async fn a_standby_cluster_follows_the_owner_of_an_id_through_exports() {
     let stores = [Redis::start().await, Redis::start().await];
     let primary = Cluster::with_store(1, &stores[0], vendor::config()).await;
     let standby = Cluster::with_store(1, &stores[1], vendor::config()).await;
-    let (node, standby) = (&primary.nodes[0], &standby.nodes[0]);
+    let node = &primary.nodes[0];
+    let standby = &standby.nodes[0];
     let export = async || call(node, "GET /config/export", "").await;
     create(node, "acme").await;
     call(node, "PUT /config/endpoints/acme/blog", "{hosts: [blog.first.test]}").await;
-    let (first, of_first) = (export().await, token("acme", json!({})));
+    let first = export().await;
+    let of_first = token("acme", json!({}));
     call(standby, "PATCH /config", &first.to_string()).await;
 
     call(node, "PUT /config", "{}").await;
@@ -103,12 +107,14 @@ async fn a_rebuilt_cluster_keeps_the_owners_apart_whatever_it_has_seen() {
     let pruned = ("PUT /config", between.1.clone());
     call(node, "PUT /config", "{}").await;
     create(node, "acme").await;
-    let (second, delete) = (export().await, ("DELETE /config/tenants/acme", String::new()));
+    let second = export().await;
+    let delete = ("DELETE /config/tenants/acme", String::new());
 
     for history in [[&first, &delete], [&first, &between], [&first, &pruned], [&between, &first]] {
         let redis = Redis::start().await;
         let rebuilt = Cluster::with_store(1, &redis, vendor::config()).await;
-        let (node, of_first) = (&rebuilt.nodes[0], token("acme", json!({})));
+        let node = &rebuilt.nodes[0];
+        let of_first = token("acme", json!({}));
         for (request, body) in history {
             call(node, request, body).await;
         }

@@ -72,12 +72,16 @@ impl Write {
     fn random(rng: &mut StdRng) -> Write {
         let (section, name, mut entry);
         if rng.random_bool(0.2) {
-            (section, name) = ("tenants", *TENANTS.choose(rng).unwrap());
-            let (own, other) = (format!("{name}.test"), DOMAINS.choose(rng));
+            section = "tenants";
+            name = *TENANTS.choose(rng).unwrap();
+            let own = format!("{name}.test");
+            let other = DOMAINS.choose(rng);
             entry =
                 json!({ "domains": if rng.random_bool(0.5) { json!([own]) } else { json!([own, other]) } });
         } else {
-            (section, name, entry) = ("endpoints", *ENDPOINTS.choose(rng).unwrap(), json!({}));
+            section = "endpoints";
+            name = *ENDPOINTS.choose(rng).unwrap();
+            entry = json!({});
             let target = ["shop", "db", "zenith/db"].choose(rng);
             for (key, share, value) in [
                 (
@@ -181,7 +185,8 @@ async fn check_sequence(seed: u64) {
     let _agent = cluster.agent(&["single", "hourly"], &[]);
     let node = &mut cluster.nodes[0];
     let mut held = vec![exhaust_limits(node).await];
-    let (mut before, mut opened) = (decisions(node).await, 0);
+    let mut before = decisions(node).await;
+    let mut opened = 0;
     for step in 1..=STEPS {
         let write = Write::random(&mut rng);
         let entries = document["proxy"][write.section].as_object_mut().unwrap();

@@ -30,12 +30,12 @@ async fn requests_and_connections_leave_room_for_another_tenant() {
         ("connections", json!({ "max": 20 }), "too_many_connections"),
     ] {
         let cluster = start("proxy", key, limit).await;
-        let (node, _agents) =
-            (&cluster.nodes[0], [connect(&cluster, "busy").await, connect(&cluster, "quiet").await]);
+        let node = &cluster.nodes[0];
+        let _agents = [connect(&cluster, "busy").await, connect(&cluster, "quiet").await];
         let mut held = Vec::new();
         for _ in 0..SHARE {
-            let (mut stream, before) =
-                (TcpStream::connect(node.proxy).await.unwrap(), cluster.service.served());
+            let mut stream = TcpStream::connect(node.proxy).await.unwrap();
+            let before = cluster.service.served();
             stream.write_all(b"GET /hold HTTP/1.1\r\nhost: shop.busy.test\r\n\r\n").await.unwrap();
             eventually("the request arrives", || async { (cluster.service.served() > before).then_some(()) })
                 .await;
@@ -80,10 +80,12 @@ async fn requests_that_wait_for_admission_or_are_refused_leave_room_on_the_port(
         file["proxy"]["endpoints"] = json!({ "busy/*": { "access": { "any_of": [auth] } } })
     };
     assert_eq!(cluster.reload(0, guard).await.status, 200);
-    let (node, _agent) = (&cluster.nodes[0], connect(&cluster, "quiet").await);
+    let node = &cluster.nodes[0];
+    let _agent = connect(&cluster, "quiet").await;
     let mut held = Vec::new();
     for n in 0..2 * SHARE {
-        let (mut stream, before) = (TcpStream::connect(node.proxy).await.unwrap(), cluster.service.served());
+        let mut stream = TcpStream::connect(node.proxy).await.unwrap();
+        let before = cluster.service.served();
         stream
             .write_all(b"POST / HTTP/1.1\r\nhost: shop.busy.test\r\ncontent-length: 9\r\n\r\n")
             .await
@@ -102,8 +104,11 @@ async fn requests_that_wait_for_admission_or_are_refused_leave_room_on_the_port(
 #[tokio::test]
 async fn the_default_tenant_leaves_a_port_for_one_that_has_only_a_key() {
     require!("redis-server");
-    let (redis, port, mut config) = (Redis::start().await, free_addr(), vendor::config());
-    let (ip, first) = (port.ip(), port.port());
+    let redis = Redis::start().await;
+    let port = free_addr();
+    let mut config = vendor::config();
+    let ip = port.ip();
+    let first = port.port();
     config["proxy"]["ports"] = json!({ "bind_ip": ip, "range": format!("{first}-{}", first + 1) });
     let quiet = json!({ "upstream": config["upstream"] });
     let cluster = Cluster::with_store(1, &redis, config).await;

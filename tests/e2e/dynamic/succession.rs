@@ -38,7 +38,8 @@ async fn with_waiting_request<T>(
     (host, error): (&str, &str),
     change: impl Future<Output = T>,
 ) -> T {
-    let (node, agent) = (&cluster.nodes[0], shop(cluster, "acme").await);
+    let node = &cluster.nodes[0];
+    let agent = shop(cluster, "acme").await;
     let shows = async |key: &str, count: u64| {
         eventually(key, || async { (call(node, "GET /status/node", "").await[key] == count).then_some(()) })
             .await;
@@ -46,7 +47,8 @@ async fn with_waiting_request<T>(
     host_gives(node, host, "200").await;
     agent.signal("TERM");
     shows("tunnels", 0).await;
-    let (headers, served) = ([("host", host)], cluster.service.served());
+    let headers = [("host", host)];
+    let served = cluster.service.served();
     let (outcome, (result, agent)) = tokio::join!(outcome_with(node, &headers), async {
         shows("requests", 1).await;
         (change.await, shop(cluster, "acme").await)
@@ -60,7 +62,8 @@ async fn with_waiting_request<T>(
 #[tokio::test]
 async fn a_waiting_request_does_not_reach_the_next_owner() {
     require!("redis-server");
-    let (redis, mut config) = (Redis::start().await, vendor::config());
+    let redis = Redis::start().await;
+    let mut config = vendor::config();
     config["proxy"]["endpoint_grace"] = "25s".into();
     let cluster = Cluster::with_store(1, &redis, config).await;
     let node = &cluster.nodes[0];
@@ -175,7 +178,8 @@ async fn a_restart_without_the_store_closes_a_tenant_only_until_its_restore_is_c
 #[tokio::test]
 async fn a_waiting_auth_request_does_not_reach_the_next_owner() {
     require!("redis-server");
-    let (redis, mut config) = (Redis::start().await, vendor::config());
+    let redis = Redis::start().await;
+    let mut config = vendor::config();
     config["proxy"]["endpoint_grace"] = "25s".into();
     let method = json!({ "forward_auth": { "endpoint": "acme/shop", "timeout": "25s" } });
     config["proxy"]["endpoints"]["*/shop"] = json!({ "access": { "any_of": [method] } });
@@ -198,7 +202,9 @@ async fn change_owner_behind(gate: &Gate, cluster: &Cluster) -> Program {
 #[tokio::test]
 async fn a_late_fetch_does_not_reach_the_next_owner() {
     require!("redis-server");
-    let (redis, gate, mut config) = (Redis::start().await, Gate::start().await, vendor::config());
+    let redis = Redis::start().await;
+    let gate = Gate::start().await;
+    let mut config = vendor::config();
     config["plugins"] = json!([{
         "name": "probe",
         "path": concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plugins/probe.wasm"),
@@ -217,7 +223,9 @@ async fn a_late_fetch_does_not_reach_the_next_owner() {
 #[tokio::test]
 async fn a_late_auth_request_does_not_reach_the_next_owner() {
     require!("redis-server");
-    let (redis, gate, mut config) = (Redis::start().await, Gate::start().await, vendor::config());
+    let redis = Redis::start().await;
+    let gate = Gate::start().await;
+    let mut config = vendor::config();
     let denies = format!("{}/redirect", gate.backend()["url"].as_str().unwrap());
     config["proxy"]["endpoints"]["*/shop"]["access"]["any_of"] = json!([
         { "forward_auth": { "url": denies, "timeout": "25s" } },
@@ -252,7 +260,8 @@ fn without_owner() -> Value {
 
 async fn load(cluster: &Cluster, node: usize, next: Value) {
     let edit = |file: &mut Value| {
-        (file["proxy"], file["upstream"]) = (next["proxy"].clone(), next["upstream"].clone());
+        file["proxy"] = next["proxy"].clone();
+        file["upstream"] = next["upstream"].clone();
     };
     let response = cluster.reload(node, edit).await;
     assert_eq!(response.status, 200, "{}", response.text());
@@ -266,7 +275,9 @@ async fn a_tenant_stays_closed_after_a_restart_without_its_successors_node() {
     host_gives(&cluster.nodes[0], "shop.first.test", "policy_unavailable").await;
     // A reload waits until the closure is saved.
     load(&cluster, 0, owned_by("first", "first.test")).await;
-    cluster.nodes.iter_mut().for_each(|node| node.program.kill());
+    for node in &mut cluster.nodes {
+        node.program.kill();
+    }
     let node = &mut cluster.nodes[0];
     node.restart();
     node.ready().await;

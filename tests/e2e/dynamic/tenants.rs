@@ -70,7 +70,8 @@ async fn the_domain_of_a_deleted_tenant_reaches_no_anonymous_agent() {
     require!("redis-server");
     let redis = Redis::start().await;
     let mut cluster = Cluster::with_store(1, &redis, json!({})).await;
-    let (_agent, host) = (cluster.agent(&["shop"], &[]), [("host", "shop.acme.example")]);
+    let _agent = cluster.agent(&["shop"], &[]);
+    let host = [("host", "shop.acme.example")];
     let node = &cluster.nodes[0];
     reaches(node, "shop", "200").await;
     assert_eq!(outcome_with(node, &host).await, "200", "without tenants, any host selects it");
@@ -91,7 +92,8 @@ async fn a_write_that_contests_an_agents_claim_is_refused_until_an_entry_holds_i
     let cluster =
         Cluster::with_store(2, &redis, json!({ "upstream": { "auth": { "hmac_secret_key": SHARED } } }))
             .await;
-    let (node, _agent) = (&cluster.nodes[1], cluster.claimant("*.eu.org.test", SHARED));
+    let node = &cluster.nodes[1];
+    let _agent = cluster.claimant("*.eu.org.test", SHARED);
     host_gives(node, "www.eu.org.test", "200").await;
     let tenant = format!("tenants: {{acme: {{domains: [org.test], auth: {{hmac_secret_key: {CLIENTS}}}}}}}");
     for entries in [tenant.as_str(), "endpoints: {acme/a: {hosts: ['*.eu.org.test']}}"] {
@@ -109,9 +111,10 @@ async fn a_write_that_contests_an_agents_claim_is_refused_until_an_entry_holds_i
 
 /// Responds to every request with `head`, and counts them.
 async fn server(head: String) -> (String, Arc<AtomicUsize>) {
-    let (listener, requests) =
-        (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::<AtomicUsize>::default());
-    let (url, counted) = (format!("http://{}/", listener.local_addr().unwrap()), requests.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let requests = Arc::<AtomicUsize>::default();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    let counted = requests.clone();
     tokio::spawn(async move {
         while let Ok((mut connection, _)) = listener.accept().await {
             let _ = connection.read(&mut [0; 4096]).await;

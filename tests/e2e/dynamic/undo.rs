@@ -45,7 +45,8 @@ async fn apply_changes_only_what_its_files_name() {
     let redis = Redis::start().await;
     let cluster = filled(1, &redis).await;
     let utf16: Vec<_> = agents("acme").encode_utf16().flat_map(u16::to_le_bytes).collect();
-    let (a, b) = (write_file(&cluster, "a", clients()), write_file(&cluster, "b", utf16));
+    let a = write_file(&cluster, "a", clients());
+    let b = write_file(&cluster, "b", utf16);
     for file in [&a, &b] {
         assert!(cli(&cluster, &["apply", "-f", file]).unwrap().contains("no changes;"));
     }
@@ -101,7 +102,8 @@ async fn an_export_undoes_a_prune_and_the_loss_of_every_copy() {
         assert_eq!(outcome(&cluster.nodes[1], "shop").await, "access_denied");
     }
 
-    let (open, reader) = (Node::start(piko(), &[], &[]), format!("Bearer {}", admin_token("read")));
+    let open = Node::start(piko(), &[], &[]);
+    let reader = format!("Bearer {}", admin_token("read"));
     open.ready().await;
     for (node, code) in [(&cluster.nodes[0], "insufficient_scope"), (&open, "open_port")] {
         let refused = get(node.admin, "/config/export", &[("authorization", reader.as_str())]).await.unwrap();
@@ -113,8 +115,10 @@ async fn an_export_undoes_a_prune_and_the_loss_of_every_copy() {
 async fn a_restore_adds_revocations_and_lifts_none() {
     require!("redis-server");
     let secret = json!({ "cluster": { "secret": "the-secret-of-the-cluster-32-bytes" } });
-    let (redis, other) = (Redis::start().await, Redis::start().await);
-    let (lost, new) = (filled(1, &redis).await, Cluster::with_store(2, &other, secret).await);
+    let redis = Redis::start().await;
+    let other = Redis::start().await;
+    let lost = filled(1, &redis).await;
+    let new = Cluster::with_store(2, &other, secret).await;
     call(&new.nodes[0], "POST /revocations?subject=17&block=true", "").await;
     for query in ["tenant=acme&block=true", "subject=17&block=true", "subject=17&lift=true"] {
         call(&lost.nodes[0], &format!("POST /revocations?{query}"), "").await;
@@ -187,8 +191,10 @@ async fn a_restored_copy_that_loses_to_a_prune_is_kept() {
 #[tokio::test]
 async fn a_copy_of_another_document_is_not_merged() {
     require!("redis-server");
-    let (redis, other) = (Redis::start().await, Redis::start().await);
-    let (mut production, staging) = (filled(1, &redis).await, filled(1, &other).await);
+    let redis = Redis::start().await;
+    let other = Redis::start().await;
+    let mut production = filled(1, &redis).await;
+    let staging = filled(1, &other).await;
     let export = cli(&production, &["export", "-"]).unwrap();
     call(&staging.nodes[0], "PUT /config", &agents("tester")).await;
     let copy = std::fs::read_to_string(data(&staging, "dynamic.json")).unwrap();

@@ -23,7 +23,8 @@ impl Origin {
     }
 
     pub(super) async fn start(&mut self) {
-        let (addr, root) = (self.addr, self.dir.path().display());
+        let addr = self.addr;
+        let root = self.dir.path().display();
         let config = format!(
             "events {{}} http {{ server {{ listen {addr}; root {root}; access_log {root}/access.log;
                if ($http_authorization != 'Bearer the-token-of-the-nodes') {{ return 401; }} }} }}"
@@ -41,8 +42,8 @@ impl Origin {
     }
 
     pub(super) fn config(&self) -> Value {
-        let (url, token_file) =
-            (format!("http://{}/piko.yaml?key=a-secret-query", self.addr), self.dir.path().join("token"));
+        let url = format!("http://{}/piko.yaml?key=a-secret-query", self.addr);
+        let token_file = self.dir.path().join("token");
         json!({ "dynamic": { "url": url, "token_file": token_file, "interval": "50ms" } })
     }
 }
@@ -57,7 +58,8 @@ async fn nodes_follow_the_document_and_keep_the_last_good_one() {
     let mut origin = Origin::new(&document(&format!("shop: {PRIVATE}")));
     origin.start().await;
     let cluster = Cluster::start(2, origin.config()).await;
-    let (_agent, node) = (cluster.agent(&["shop", "blog"], &[]), &cluster.nodes[1]);
+    let _agent = cluster.agent(&["shop", "blog"], &[]);
+    let node = &cluster.nodes[1];
     assert_eq!(outcome(node, "shop").await, "access_denied", "a ready node has the document");
     reaches(node, "blog", "200").await;
     eventually("a poll is conditional", || async {
@@ -113,7 +115,8 @@ async fn an_invalid_entry_closes_only_its_own_endpoint() {
     let mut config = origin.config();
     config["proxy"] = json!({ "endpoints": { "fixed": { "access": { "deny_ips": ["127.0.0.1"] } } } });
     let cluster = Cluster::start(1, config).await;
-    let (_agent, node) = (cluster.agent(&["shop", "blog", "wiki", "fixed"], &[]), &cluster.nodes[0]);
+    let _agent = cluster.agent(&["shop", "blog", "wiki", "fixed"], &[]);
+    let node = &cluster.nodes[0];
     reaches(node, "blog", "200").await;
     assert_eq!(outcome(node, "shop").await, "policy_unavailable");
     assert_eq!(outcome_with(node, &[("host", "SHOP.example.com")]).await, "policy_unavailable");
@@ -169,7 +172,8 @@ async fn a_deleted_tenant_is_closed_on_a_node_that_never_knew_it() {
     let mut cluster = Cluster::start(1, origin.config()).await;
     let token = sign_with(KEY, json!({ "piko": { "endpoints": ["shop"] } }));
     let _agent = cluster.agent(&["shop"], &["--connect.tenant-id=acme", "--connect.token", &token]);
-    let (host, bearer) = (("host", "www.example.org"), format!("Bearer {token}"));
+    let host = ("host", "www.example.org");
+    let bearer = format!("Bearer {token}");
     eventually("the tenant is served", || async {
         (outcome_with(&cluster.nodes[0], &[host, ("authorization", &bearer)]).await == "200").then_some(())
     })
@@ -248,7 +252,8 @@ async fn an_entry_wins_over_the_wildcard_of_another_tenants_agent() {
     let mut config = origin.config();
     config["upstream"] = json!({ "auth": { "hmac_secret_key": KEY } });
     let cluster = Cluster::start(1, config).await;
-    let (node, _agent) = (&cluster.nodes[0], cluster.claimant("*.org.test", KEY));
+    let node = &cluster.nodes[0];
+    let _agent = cluster.claimant("*.org.test", KEY);
     host_gives(node, "a.b.org.test", "200").await;
     for entry in [domain, host] {
         origin.write("piko.yaml", entry);

@@ -27,7 +27,8 @@ pub(super) async fn create(node: &Node, tenant: &str) -> Value {
 
 /// A token for the endpoints that start with `shop`.
 pub(super) fn token(tenant: &str, mut grants: Value) -> String {
-    (grants["tenant"], grants["endpoints"]) = (tenant.into(), json!([{ "prefix": "shop" }]));
+    grants["tenant"] = tenant.into();
+    grants["endpoints"] = json!([{ "prefix": "shop" }]);
     let secret = if tenant == OWN_KEY { OWN_SECRET } else { VENDOR_SECRET };
     sign_with(secret, json!({ "iat": UNIX_EPOCH.elapsed().unwrap().as_secs(), "piko": grants }))
 }

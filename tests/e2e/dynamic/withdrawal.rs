@@ -33,7 +33,8 @@ async fn tunnel_closes(node: &Node) {
 
 /// Sends a request that the service does not respond to.
 async fn hold(cluster: &Cluster, node: &Node, headers: &str) -> TcpStream {
-    let (mut stream, before) = (TcpStream::connect(node.proxy).await.unwrap(), cluster.service.served());
+    let mut stream = TcpStream::connect(node.proxy).await.unwrap();
+    let before = cluster.service.served();
     stream.write_all(format!("GET /hold HTTP/1.1\r\n{headers}\r\n\r\n").as_bytes()).await.unwrap();
     eventually("the request arrives", || async { (cluster.service.served() > before).then_some(()) }).await;
     stream
@@ -45,7 +46,8 @@ async fn a_successor_inherits_nothing_whether_or_not_a_node_saw_the_deletion() {
     for sees_deletion in [true, false] {
         let redis = Redis::start().await;
         let cluster = Cluster::with_store(2, &redis, json!({})).await;
-        let (near, far) = (&cluster.nodes[0], &cluster.nodes[1]);
+        let near = &cluster.nodes[0];
+        let far = &cluster.nodes[1];
         call(far, "PUT /config/tenants/acme", &json!({ "upstream": keys(FORMER) }).to_string()).await;
         let args = format!(
             "agent http shop {} --host=former.example --connect.url=http://{} --connect.tenant-id=acme --connect.token={}",
@@ -87,7 +89,8 @@ async fn a_reload_closes_only_what_a_removed_key_opened() {
     let cluster = Cluster::start(1, config(json!({ "ecdsa_public_key": pem }), FORMER)).await;
     let reload = async |next: Value| {
         let edit = |file: &mut Value| {
-            (file["proxy"], file["upstream"]) = (next["proxy"].clone(), next["upstream"].clone())
+            file["proxy"] = next["proxy"].clone();
+            file["upstream"] = next["upstream"].clone();
         };
         assert_eq!(cluster.reload(0, edit).await.status, 200);
     };
@@ -97,7 +100,8 @@ async fn a_reload_closes_only_what_a_removed_key_opened() {
     );
     let node = &cluster.nodes[0];
     let [former, next] = [FORMER, NEXT].map(|secret| format!("Bearer {}", shop_token(secret)));
-    let (endpoint, tenant) = (("x-piko-endpoint", "shop"), ("x-piko-tenant-id", "acme"));
+    let endpoint = ("x-piko-endpoint", "shop");
+    let tenant = ("x-piko-tenant-id", "acme");
     served(node, &[endpoint, tenant, ("authorization", &former)]).await;
     let mut held = hold(
         &cluster,

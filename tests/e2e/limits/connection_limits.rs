@@ -236,8 +236,8 @@ async fn silent_clients_do_not_block_probes_agents_or_clients() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     node.routes("my-endpoint", 200).await;
-    let (evicted, full) =
-        (closed_count(node, "proxy", "evicted").await, closed_count(node, "proxy", "full").await);
+    let evicted = closed_count(node, "proxy", "evicted").await;
+    let full = closed_count(node, "proxy", "full").await;
     assert!(evicted >= 200.0, "of {} silent clients {evicted} were evicted, {full} refused", silent.len());
     drop(silent);
 }

@@ -18,10 +18,13 @@ pub(crate) struct Load {
 impl Load {
     /// `next` picks the proxy address for each request.
     pub(crate) fn start(clients: usize, next: impl Fn() -> SocketAddr + Send + Sync + 'static) -> Load {
-        let (stop, done, next) =
-            (Arc::<AtomicBool>::default(), Arc::<AtomicUsize>::default(), Arc::new(next));
+        let stop = Arc::<AtomicBool>::default();
+        let done = Arc::<AtomicUsize>::default();
+        let next = Arc::new(next);
         let client = |_| {
-            let (stop, done, next) = (stop.clone(), done.clone(), next.clone());
+            let stop = stop.clone();
+            let done = done.clone();
+            let next = next.clone();
             tokio::spawn(async move {
                 let mut failed = Vec::new();
                 while !stop.load(SeqCst) {

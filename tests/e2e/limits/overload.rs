@@ -133,8 +133,9 @@ async fn full_tunnel_spills_over_or_rejects() {
             assert_eq!((response.status, &seen["name"]), (200, &"two".into()));
         }
     }
-
-    held.iter().for_each(|held| held.abort());
+    for task in &held {
+        task.abort();
+    }
     eventually("the first agent accepts requests again", || async {
         (get(proxy, "/", &[OTHER]).await.ok()?.status == 200).then_some(())
     })
@@ -191,7 +192,8 @@ async fn open_websockets_and_event_streams_hold_no_permit() {
 async fn pending_event_stream_releases_its_permit() {
     let limits = ["--proxy.limits.per-endpoint=1", "--proxy.limits.queue=0", "--proxy.timeout=100ms"];
     let (node, _agent, service) = start(&limits).await;
-    let (proxy, served) = (node.proxy, service.served());
+    let proxy = node.proxy;
+    let served = service.served();
     let events = [ENDPOINT, ("accept", "text/event-stream")];
     let silent = tokio::spawn(async move { get(proxy, "/hold", &events).await.is_ok() });
     eventually("the request reaches the service", || async { (service.served() > served).then_some(()) })

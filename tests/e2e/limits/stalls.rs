@@ -75,7 +75,8 @@ async fn assert_serves(proxy: SocketAddr, endpoint: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_readers_do_not_block_their_tunnel() {
     let nodes = cluster(piko(), 1, &[]).await;
-    let (one, other) = (Service::start("one").await, Service::start("other").await);
+    let one = Service::start("one").await;
+    let other = Service::start("other").await;
     let second = format!("--endpoints=other/{}", other.addr);
     let _agent = agent(piko(), nodes[0].upstream, &format!("one/{}", one.addr), &[&second]);
     nodes[0].routes("one", 200).await;
@@ -89,7 +90,8 @@ async fn stalled_readers_do_not_block_their_tunnel() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_readers_do_not_block_a_peer_link() {
     let nodes = cluster(piko(), 2, &[]).await;
-    let (one, other) = (Service::start("one").await, Service::start("other").await);
+    let one = Service::start("one").await;
+    let other = Service::start("other").await;
     let _one = agent(piko(), nodes[1].upstream, &format!("one/{}", one.addr), &[]);
     let _other = agent(piko(), nodes[1].upstream, &format!("other/{}", other.addr), &[]);
     nodes[0].routes("one", 200).await;
@@ -103,14 +105,16 @@ async fn stalled_readers_do_not_block_a_peer_link() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stalled_uploads_do_not_block_other_requests() {
     let nodes = cluster(piko(), 2, &["--proxy.timeout=5m"]).await;
-    let (blocked, other) = (Service::start("deaf").await, Service::start("other").await);
+    let blocked = Service::start("deaf").await;
+    let other = Service::start("other").await;
     let second = format!("--endpoints=other/{}", other.addr);
     let blocked_endpoint = format!("deaf/{}", blocked.addr);
     let _agent = agent(piko(), nodes[1].upstream, &blocked_endpoint, &[&second, "--timeout=5m"]);
     nodes[0].routes("deaf", 200).await;
     nodes[0].routes("other", 200).await;
     let mut uploads = JoinSet::new();
-    let (served, sent) = (blocked.served(), Arc::new(AtomicU64::new(0)));
+    let served = blocked.served();
+    let sent = Arc::new(AtomicU64::new(0));
     for _ in 0..STALLED {
         let stream = TcpStream::connect(nodes[0].proxy).await.unwrap();
         let sent = Arc::clone(&sent);

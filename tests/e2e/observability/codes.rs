@@ -286,7 +286,7 @@ async fn each_code_is_seen_at_both_ends() {
     eventually("the agent logs the service error", || async {
         let logged =
             agents.log().lines().any(|line| line.contains("\"WARN\"") && line.contains("service_broke_off"));
-        failed(&agents.log(), "service_broke_off").pop().filter(|_| logged)
+        if logged { failed(&agents.log(), "service_broke_off").pop() } else { None }
     })
     .await;
     // The endpoint's only agent disconnects.

@@ -52,7 +52,8 @@ async fn unknown_and_disconnected_endpoints_have_different_codes() {
         eventually("the access log has both codes", || async {
             let log = node.program.log();
             let line = |code: &str| log.lines().find(|line| line.contains(code)).map(str::to_owned);
-            let (gone, unknown) = (line("no_upstream")?, line("endpoint_unknown")?);
+            let gone = line("no_upstream")?;
+            let unknown = line("endpoint_unknown")?;
             assert!(gone.contains("gone_s"), "{gone}");
             assert!(!unknown.contains("gone_s"), "{unknown}");
             Some(())

@@ -11,7 +11,8 @@ use crate::tokens::{KEY, bearer};
 #[tokio::test]
 async fn each_fault_has_a_gauge_until_it_ends() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, data) = (dir.path().join("server.yaml"), dir.path().join("data"));
+    let file = dir.path().join("server.yaml");
+    let data = dir.path().join("data");
     let config = json!({"data_dir": data, "admin": {"auth": {"hmac_secret_key": KEY}, "open_probes": true}});
     std::fs::write(&file, config.to_string()).unwrap();
     let node = Node::start(piko(), &[], &[&format!("--config.path={}", file.display())]);

@@ -47,7 +47,8 @@ async fn request_id_is_shared_by_node_agent_and_service() {
     for (index, node) in nodes.iter().enumerate() {
         node.routes("my-endpoint", 200).await;
         let given = [ENDPOINT, ("x-request-id", "order-7/a")];
-        let (own, made) = (format!("/own-{index}"), format!("/made-{index}"));
+        let own = format!("/own-{index}");
+        let made = format!("/made-{index}");
         let response = get(node.proxy, &own, &given).await.unwrap();
         let echoed: Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!(echoed["headers"]["x-request-id"], json!(["order-7/a"]));
@@ -78,7 +79,8 @@ async fn request_id_is_shared_by_node_agent_and_service() {
             assert_eq!(line(&node.program, &path).await["request_id"], "a\"b");
         }
     }
-    let (here, there) = (line(&nodes[0].program, "/own-0").await, line(&nodes[1].program, "/own-1").await);
+    let here = line(&nodes[0].program, "/own-0").await;
+    let there = line(&nodes[1].program, "/own-1").await;
     assert_eq!((&here["agent"], &there["agent"]), (&Value::Null, &here["upstream"]), "{there}");
 }
 

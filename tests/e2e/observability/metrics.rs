@@ -45,7 +45,8 @@ async fn exported_metrics_are_in_the_reference() {
 fn dashboards_and_alerts_name_only_metrics_that_exist() {
     let known = names(REFERENCE);
     let deploy = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy");
-    let (mut files, mut used) = (0, BTreeSet::new());
+    let mut files = 0;
+    let mut used = BTreeSet::new();
     for part in ["dashboards", "alerts"] {
         for file in std::fs::read_dir(deploy.join(part)).unwrap() {
             let path = file.unwrap().path();
@@ -98,7 +99,8 @@ async fn bytes_and_streams_of_tunnels_and_links_are_counted() {
     let nodes = cluster(piko(), 2, &["--tunnel.ping-interval=100ms"]).await;
     let service = Service::start("one").await;
     let _agent = agent(piko(), nodes[0].upstream, &format!("my-endpoint/{}", service.addr), &[]);
-    let (near, far) = (&nodes[0], &nodes[1]);
+    let near = &nodes[0];
+    let far = &nodes[1];
     far.routes("my-endpoint", 200).await;
     let open = async |count: f64| {
         eventually(&format!("{count} streams are open on both"), || async {

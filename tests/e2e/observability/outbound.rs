@@ -24,11 +24,13 @@ struct Server {
 impl Server {
     async fn start() -> Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (addr, heads) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<String>>>::default());
+        let addr = listener.local_addr().unwrap();
+        let heads = Arc::<Mutex<Vec<String>>>::default();
         let recorded = heads.clone();
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while stream.read_line(&mut head).await.is_ok_and(|read| read > 2) {}
                 let (status, body) = respond(head.split(' ').nth(1).unwrap_or_default());
                 recorded.lock().push(head);
@@ -104,11 +106,12 @@ async fn a_fetch_uses_the_proxy_variables_and_a_token_file() {
 
 #[tokio::test]
 async fn a_failed_fetch_logs_its_cause() {
-    let (server, files) = (Server::start().await, Files::make());
+    let server = Server::start().await;
+    let files = Files::make();
     let tls = [files.flag("admin.tls.cert", "cert"), files.flag("admin.tls.key", "key")];
     let private = Node::start(piko(), &[], &tls.each_ref().map(String::as_str));
-    let (https, ca) =
-        (format!("https://{}/missing", private.admin), files.flag("proxy.auth.jwks.tls.root-cas", "ca"));
+    let https = format!("https://{}/missing", private.admin);
+    let ca = files.flag("proxy.auth.jwks.tls.root-cas", "ca");
     logs(&private, "node started").await;
     for (url, flags, cause) in [
         (format!("http://{}/keys", free_addr()), &[][..], "Connection refused"),

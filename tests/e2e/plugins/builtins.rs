@@ -200,7 +200,8 @@ async fn admission_decides_who_may_listen() {
     assert!(policy.requests().is_empty(), "other endpoints need no admission");
 
     let listen = |endpoint| agent(piko(), s.node.upstream, &format!("{endpoint}/{}", s.service.addr), &[]);
-    let (_allowed, denied) = (listen("team-shop"), listen("team-admin"));
+    let _allowed = listen("team-shop");
+    let denied = listen("team-admin");
     s.node.routes("team-shop", 200).await;
     eventually("the agent shows the reason", || async {
         denied.log().contains("the name is reserved").then_some(())

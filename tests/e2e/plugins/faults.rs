@@ -227,7 +227,8 @@ async fn reloads_under_load_lose_no_request() {
     let s = setup(json!([{ "name": "x", "path": component("chaos"), "config": "0" }])).await;
     let stop = tokio_util::sync::CancellationToken::new();
     let load = async {
-        let (mut good, mut bad) = (0, 0);
+        let mut good = 0;
+        let mut bad = 0;
         while !stop.is_cancelled() {
             let response = get(s.node.proxy, "/", &[("x-piko-endpoint", "a")]).await;
             let fine = response.is_ok_and(|response| response.status == 200);
@@ -341,8 +342,10 @@ fn check_run_and_bench_work_without_a_node() {
         assert_eq!(output.status.code(), Some(code), "{args:?}: {text}");
         text
     };
-    let (keys, routes) = (component("api-key"), component("path-router"));
-    let (keys, routes) = (keys.to_str().unwrap(), routes.to_str().unwrap());
+    let keys = component("api-key");
+    let routes = component("path-router");
+    let keys = keys.to_str().unwrap();
+    let routes = routes.to_str().unwrap();
     let checked = cli(&["check", component("canary").to_str().unwrap()], 0);
     assert!(checked.contains("implements piko:plugin@0.1.0") && checked.contains("on-request"), "{checked}");
     let checked = cli(&["check", keys], 0);

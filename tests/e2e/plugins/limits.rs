@@ -10,7 +10,8 @@ use crate::plugins::probe::{Gate, Probe, echoed, read_until, spawn_evals};
 
 #[tokio::test]
 async fn fetch_stays_within_its_backends_and_limits() {
-    let (service, gate) = (Service::start("api").await, Gate::start().await);
+    let service = Service::start("api").await;
+    let gate = Gate::start().await;
     gate.open();
     let url = format!("http://{}", service.addr);
     let backends = json!({
@@ -110,7 +111,8 @@ async fn slow_uploads_hold_no_instance() {
 #[tokio::test]
 async fn reads_and_edits_are_bounded() {
     let dir = tempfile::tempdir().unwrap();
-    let (named, unnamed) = (dir.path().join("named"), dir.path().join("unnamed"));
+    let named = dir.path().join("named");
+    let unnamed = dir.path().join("unnamed");
     std::fs::write(&named, vec![b'x'; 3 << 19]).unwrap();
     std::fs::write(&unnamed, "private").unwrap();
     let p = Probe::start(json!({ "files": { "big": named } })).await;

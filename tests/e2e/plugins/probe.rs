@@ -52,7 +52,8 @@ impl Probe {
     pub(crate) async fn start_with(plugin: Value, top: Value) -> Probe {
         let dir = tempfile::tempdir().unwrap();
         let node = cluster(piko(), 1, &[&configure(&dir, plugin, top)]).await.remove(0);
-        let (one, two) = (Service::start("one").await, Service::start("two").await);
+        let one = Service::start("one").await;
+        let two = Service::start("two").await;
         let endpoints = format!("a/{0},b/{0},spare/{1}", one.addr, two.addr);
         let agent = agent(piko(), node.upstream, &endpoints, &[]);
         node.upstreams(3).await;
@@ -158,12 +159,14 @@ impl Gate {
     pub(crate) async fn start() -> Gate {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let (received, (is_open, opened)) = (Arc::new(AtomicUsize::new(0)), watch::channel(false));
+        let received = Arc::new(AtomicUsize::new(0));
+        let (is_open, opened) = watch::channel(false);
         let count = received.clone();
         let task = tokio::spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((mut stream, _)) = listener.accept().await {
-                let (count, mut opened) = (count.clone(), opened.clone());
+                let count = count.clone();
+                let mut opened = opened.clone();
                 connections.spawn(async move {
                     let head = read_until(&mut stream, "\r\n\r\n").await;
                     count.fetch_add(1, SeqCst);

@@ -42,7 +42,8 @@ struct Registry {
 
 impl Registry {
     async fn start(configure: impl FnOnce(&mut Value)) -> Registry {
-        let (addr, dir) = (free_addr(), tempfile::tempdir().unwrap());
+        let addr = free_addr();
+        let dir = tempfile::tempdir().unwrap();
         let mut config = json!({
             "version": "0.1",
             "storage": { "filesystem": { "rootdirectory": dir.path().join("data") } },
@@ -124,7 +125,9 @@ async fn refuses_to_start(mut node: Node, expected: &[&str]) {
 #[tokio::test]
 async fn a_pushed_plugin_is_a_wasm_artifact_and_can_be_pulled() {
     require!("docker-registry");
-    let (registry, user, digest) = (Registry::start(|_| {}).await, User::new(), sha256(&wasm()));
+    let registry = Registry::start(|_| {}).await;
+    let user = User::new();
+    let digest = sha256(&wasm());
     let reference = registry.reference();
     for _ in 0..2 {
         let printed = user.plugin(&["push", "plugin.wasm", &reference], &[]).await.unwrap();
@@ -161,7 +164,9 @@ async fn a_pushed_plugin_is_a_wasm_artifact_and_can_be_pulled() {
 #[tokio::test]
 async fn a_node_ignores_a_moved_tag_and_restarts_while_the_registry_is_down() {
     require!("docker-registry");
-    let (mut registry, user, digest) = (Registry::start(|_| {}).await, User::new(), sha256(&wasm()));
+    let mut registry = Registry::start(|_| {}).await;
+    let user = User::new();
+    let digest = sha256(&wasm());
     let reference = registry.reference();
     // An empty custom section named `x` changes the digest.
     user.write("next.wasm", [wasm(), vec![0, 2, 1, b'x']].concat());
@@ -193,8 +198,10 @@ async fn a_node_ignores_a_moved_tag_and_restarts_while_the_registry_is_down() {
 #[tokio::test]
 async fn a_node_refuses_a_wrong_or_missing_digest() {
     require!("docker-registry");
-    let (registry, user) = (Registry::start(|_| {}).await, User::new());
-    let (reference, wrong) = (registry.reference(), sha256(b"other"));
+    let registry = Registry::start(|_| {}).await;
+    let user = User::new();
+    let reference = registry.reference();
+    let wrong = sha256(b"other");
     user.plugin(&["push", "plugin.wasm", &reference], &[]).await.unwrap();
     let mismatch = format!("has sha256 {}, but {wrong} is expected", sha256(&wasm()));
     refuses_to_start(user.node(&reference, Some(&wrong), &[]), &[mismatch.as_str()]).await;
@@ -210,7 +217,8 @@ async fn a_private_registry_needs_credentials() {
     let auth = json!({ "htpasswd": { "realm": "test", "path": user.0.path().join("htpasswd") } });
     let registry = Registry::start(|config| config["auth"] = auth).await;
     let reference = registry.reference();
-    let (push, pull) = (["push", "plugin.wasm", reference.as_str()], ["pull", reference.as_str()]);
+    let push = ["push", "plugin.wasm", reference.as_str()];
+    let pull = ["pull", reference.as_str()];
     user.fails(&push, &[], "needs credentials").await;
     user.fails(&push, &[LOGIN[1]], "only one is set").await;
     user.fails(&push, &[LOGIN[0], (LOGIN[1].0, "hunter3")], "is denied with the credentials from PIKO_")
@@ -249,7 +257,9 @@ async fn a_private_registry_needs_credentials() {
 #[tokio::test]
 async fn an_https_source_with_a_private_ca_needs_ssl_cert_file() {
     require!("docker-registry");
-    let (files, user, digest) = (Files::make(), User::new(), sha256(&wasm()));
+    let files = Files::make();
+    let user = User::new();
+    let digest = sha256(&wasm());
     let tls = json!({ "certificate": files.path("cert"), "key": files.path("key") });
     let registry = Registry::start(|config| config["http"]["tls"] = tls).await;
     let ca = files.path("ca").display().to_string();
@@ -275,7 +285,8 @@ async fn a_failed_background_download_is_retried() {
         _ => ("200 OK".into(), wasm()),
     })
     .await;
-    let (user, path) = (User::new(), format!("http://{}/page.wasm", source.addr));
+    let user = User::new();
+    let path = format!("http://{}/page.wasm", source.addr);
     let plugin = json!({
         "name": "page", "path": path, "sha256": sha256(&wasm()), "config": "back at noon", "wait_until_loaded": false,
     });
@@ -301,11 +312,13 @@ struct Mock {
 impl Mock {
     async fn start(respond: impl Fn(&str) -> (String, Vec<u8>) + Send + 'static) -> Mock {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (addr, heads) = (listener.local_addr().unwrap(), Arc::<Mutex<Vec<String>>>::default());
+        let addr = listener.local_addr().unwrap();
+        let heads = Arc::<Mutex<Vec<String>>>::default();
         let recorded = heads.clone();
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                let mut stream = BufReader::new(stream);
+                let mut head = String::new();
                 while stream.read_line(&mut head).await.is_ok_and(|read| read > 2) {}
                 let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
                 let mut upload = vec![0_u8; length.map_or(0, |length| length.parse::<usize>().unwrap())];
@@ -347,7 +360,8 @@ async fn token_registry(realm: String, store: SocketAddr) -> Mock {
 
 #[tokio::test]
 async fn a_bearer_token_is_sent_only_to_the_registry() {
-    let (user, digest) = (User::new(), sha256(&wasm()));
+    let user = User::new();
+    let digest = sha256(&wasm());
     let issuer = Mock::start(|_: &str| ("200 OK".to_owned(), br#"{"token":"t0ken"}"#.to_vec())).await;
     let store = Mock::start(|_: &str| ("200 OK".to_owned(), wasm())).await;
     let registry = token_registry(format!("http://{}/token", issuer.addr), store.addr).await;
@@ -380,7 +394,8 @@ async fn a_transient_status_is_retried() {
         _ => ("429 Too Many Requests\r\nretry-after: 3600".into(), Vec::new()),
     })
     .await;
-    let (user, url) = (User::new(), format!("http://{}/page.wasm", source.addr));
+    let user = User::new();
+    let url = format!("http://{}/page.wasm", source.addr);
     user.plugin(&["pull", &url], &[]).await.unwrap();
     user.fails(&["pull", &url], &[], "429 Too Many Requests").await;
     assert_eq!(source.heads().len(), 4);
@@ -388,7 +403,8 @@ async fn a_transient_status_is_retried() {
 
 #[tokio::test]
 async fn a_challenge_after_an_open_ping_counts_only_from_the_registry() {
-    let (user, digest) = (User::new(), sha256(&wasm()));
+    let user = User::new();
+    let digest = sha256(&wasm());
     // The issuer does not know the user, but the repository is public.
     let issuer = Mock::start(|head: &str| match head.contains("authorization") {
         true => ("401 Unauthorized".to_owned(), Vec::new()),

@@ -47,7 +47,8 @@ fn every_shipped_plugin_is_listed_and_accepts_its_example() {
 #[test]
 fn live_check_reports_every_plugin_that_a_node_would_reject() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, junk) = (dir.path().join("server.yaml"), dir.path().join("junk.wasm"));
+    let file = dir.path().join("server.yaml");
+    let junk = dir.path().join("junk.wasm");
     std::fs::write(&junk, "junk").unwrap();
     let check = |plugins: Value| {
         let any = json!({ "bind_addr": "127.0.0.1:0" });

@@ -207,7 +207,8 @@ fn build_names_the_missing_toolchain() {
 #[test]
 fn cases_have_the_memory_of_a_node_and_repeat_shows_a_leak() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, chaos) = (dir.path().join("cases.yaml"), crate::plugins::hooks::component("chaos"));
+    let file = dir.path().join("cases.yaml");
+    let chaos = crate::plugins::hooks::component("chaos");
     let leak = |keys: &str, rounds: &str| {
         let cases = "cases: [{request: GET /, headers: {x-chaos: leak}}]";
         std::fs::write(&file, format!("{{plugin: '{}', {keys}, {cases}}}", chaos.display())).unwrap();

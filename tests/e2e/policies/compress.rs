@@ -46,7 +46,8 @@ async fn respond(RawQuery(query): RawQuery) -> Response {
 
 /// The agent is on a second node.
 async fn start() -> ([Node; 2], Program, AbortOnDropHandle<()>) {
-    let (dir, listener) = (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fixed = json!([{"path": "/fixed", "respond": {"status": 200, "body": text(500)}}]);
     let endpoints = json!({
         "*": {"compress": true},
@@ -107,7 +108,8 @@ async fn every_coding_decodes_and_no_stream_is_delayed() {
         ] {
             let path = format!("/?content-type=text/{kind}&endless=first-event");
             let mut child = curl(&node, endpoint, coding, &path).stdout(Stdio::piped()).spawn().unwrap();
-            let (mut stdout, mut seen) = (child.stdout.take().unwrap(), String::new());
+            let mut stdout = child.stdout.take().unwrap();
+            let mut seen = String::new();
             while !seen.ends_with("first-event") {
                 seen.push(within("the first event", stdout.read_u8()).await.unwrap().into());
             }

@@ -92,8 +92,8 @@ async fn an_internal_endpoint_meets_the_rules_of_an_unknown_one() {
     } } });
     let cluster = PolicyCluster::start(1, &["int-db"], config).await;
     for path in ["/", "/robots.txt", "/version"] {
-        let (internal, unknown) =
-            (cluster.get("int-db", path, &[]).await, cluster.get("absent", path, &[]).await);
+        let internal = cluster.get("int-db", path, &[]).await;
+        let unknown = cluster.get("absent", path, &[]).await;
         assert_eq!(outcome(&internal), outcome(&unknown), "{path}");
     }
 }

@@ -64,7 +64,8 @@ async fn all_traffic_reaches(node: &Node, name: &str) {
 #[tokio::test]
 async fn allow_ip_applies_through_one_node_and_two() {
     let nodes = cluster(piko(), 2, &["--proxy.trusted-proxies=10.0.0.1"]).await;
-    let (open, closed) = (Service::start("open").await, Service::start("closed").await);
+    let open = Service::start("open").await;
+    let closed = Service::start("closed").await;
     let _agents = [
         format!("http closed {} --allow-ip 192.0.2.0/24", closed.addr),
         format!("tcp closed-db {} --allow-ip 192.0.2.0/24", closed.addr),
@@ -155,8 +156,10 @@ async fn requests_are_served_only_once_the_node_confirms_the_policy() {
 
 #[tokio::test]
 async fn routes_select_the_service_and_basic_auth_takes_several_users() {
-    let (node, dir) = (cluster(piko(), 1, &[]).await.remove(0), tempfile::tempdir().unwrap());
-    let (site, api) = (Service::start("site").await, Service::start("api").await);
+    let node = cluster(piko(), 1, &[]).await.remove(0);
+    let dir = tempfile::tempdir().unwrap();
+    let site = Service::start("site").await;
+    let api = Service::start("api").await;
     let routes = json!([
         {"path": "/api/v1", "addr": format!("http://{}/old", api.addr), "strip_prefix": true},
         {"path": "/api", "addr": api.addr, "strip_prefix": true},
@@ -208,7 +211,8 @@ async fn routes_select_the_service_and_basic_auth_takes_several_users() {
 /// Runs a preferred agent on the first of two nodes, and a standby on `standby_node`.
 async fn standby_takes_over_and_hands_back(standby_node: usize) {
     let nodes = cluster(piko(), 2, &[]).await;
-    let (main, spare) = (Service::start("main").await, Service::start("spare").await);
+    let main = Service::start("main").await;
+    let spare = Service::start("spare").await;
     let converge = async |name: &str| {
         for node in &nodes {
             all_traffic_reaches(node, name).await;

@@ -22,7 +22,8 @@ use crate::tokens::{KEY, token_for};
 
 /// Accepts one request, and returns its head.
 async fn serve(service: &TcpListener, response: &str) -> String {
-    let (mut stream, mut head) = (within("a request", service.accept()).await.unwrap().0, String::new());
+    let mut stream = within("a request", service.accept()).await.unwrap().0;
+    let mut head = String::new();
     while !head.ends_with("\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap().into());
     }
@@ -35,7 +36,8 @@ async fn header_names_are_capitalized_unless_the_listener_objects() {
     for (lowercase, host, own) in
         [(false, "\nHost:", "\nSec-WebSocket-Protocol:"), (true, "\nhost:", "\nsec-websocket-protocol:")]
     {
-        let (node, dir) = (cluster(piko(), 1, &[]).await.remove(0), tempfile::tempdir().unwrap());
+        let node = cluster(piko(), 1, &[]).await.remove(0);
+        let dir = tempfile::tempdir().unwrap();
         let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let listener = json!({
             "endpoint_id": "app", "addr": service.local_addr().unwrap(), "lowercase_headers": lowercase,
@@ -53,8 +55,8 @@ async fn header_names_are_capitalized_unless_the_listener_objects() {
 
 #[tokio::test]
 async fn a_refused_response_is_logged_with_its_cause() {
-    let (node, service) =
-        (cluster(piko(), 1, &[]).await.remove(0), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let node = cluster(piko(), 1, &[]).await.remove(0);
+    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let agent = agent(
         piko(),
         node.upstream,
@@ -76,7 +78,8 @@ async fn a_refused_response_is_logged_with_its_cause() {
 
 #[tokio::test]
 async fn a_loop_ends_and_a_chain_of_gateways_does_not() {
-    let (outer, inner) = (cluster(piko(), 1, &[]).await.remove(0), cluster(piko(), 1, &[]).await.remove(0));
+    let outer = cluster(piko(), 1, &[]).await.remove(0);
+    let inner = cluster(piko(), 1, &[]).await.remove(0);
     let service = Service::start("end").await;
     let _outer = agent(piko(), outer.upstream, &format!("chain/{0},loop/{0}", inner.proxy), &[]);
     let _inner = agent(piko(), inner.upstream, &format!("chain/{},loop/{}", service.addr, outer.proxy), &[]);
@@ -117,7 +120,8 @@ async fn a_target_that_h2_refuses_is_logged() {
 
 #[tokio::test]
 async fn a_tls_client_may_half_close_without_close_notify() {
-    let (files, service) = (Files::make(), Service::start("served").await);
+    let files = Files::make();
+    let service = Service::start("served").await;
     let node = Node::start(
         piko(),
         &[],

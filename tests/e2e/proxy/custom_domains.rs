@@ -56,7 +56,8 @@ async fn hosts_select_endpoints_on_every_node() {
     });
     let config = format!("--config.path={}", write(dir.path(), "piko.yaml", &config.to_string()));
     let nodes = cluster(piko(), 2, &[&config]).await;
-    let (shop, blog) = (Service::start("shop").await, Service::start("blog").await);
+    let shop = Service::start("shop").await;
+    let blog = Service::start("blog").await;
     let listeners = json!([
         { "endpoint_id": "shop", "addr": shop.addr.to_string() },
         { "endpoint_id": "blog", "addr": blog.addr.to_string(), "hosts": ["Blog.example.net"] },
@@ -125,7 +126,8 @@ async fn explain_shows_a_reserved_tcp_host_as_not_served() {
     });
     let config = format!("--config.path={}", write(dir.path(), "piko.yaml", &config.to_string()));
     let nodes = cluster(piko(), 1, &[&config]).await;
-    let (node, db) = (&nodes[0], Service::start("db").await);
+    let node = &nodes[0];
+    let db = Service::start("db").await;
     let start = |hosts: &[&str]| {
         let listener =
             json!({ "endpoint_id": "db", "addr": db.addr.to_string(), "protocol": "tcp", "hosts": hosts });

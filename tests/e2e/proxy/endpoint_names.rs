@@ -24,7 +24,8 @@ async fn resolve(node: &Node, host: &str, headers: &[(&str, &str)]) -> String {
 #[tokio::test]
 async fn host_matching_is_case_insensitive() {
     let nodes = cluster(piko(), 2, &[]).await;
-    let (one, two) = (Service::start("one").await, Service::start("two").await);
+    let one = Service::start("one").await;
+    let two = Service::start("two").await;
     let endpoints = format!("My-Endpoint/{},plain/{}", one.addr, two.addr);
     let _agent = agent(piko(), nodes[0].upstream, &endpoints, &[]);
     for node in &nodes {
@@ -42,8 +43,9 @@ async fn host_matching_is_case_insensitive() {
 #[tokio::test]
 async fn most_specific_name_wins_on_every_node() {
     let nodes = cluster(piko(), 2, &["--proxy.domains=example.com"]).await;
-    let (all, eu, logs) =
-        (Service::start("all").await, Service::start("eu").await, Service::start("logs").await);
+    let all = Service::start("all").await;
+    let eu = Service::start("eu").await;
+    let logs = Service::start("logs").await;
     let endpoints = format!("*.s3/{},*.eu.s3/{},logs.s3/{}", all.addr, eu.addr, logs.addr);
     let held = agent(piko(), nodes[0].upstream, &endpoints, &[]);
     for node in &nodes {
@@ -77,7 +79,8 @@ async fn most_specific_name_wins_on_every_node() {
 #[tokio::test]
 async fn wildcard_matches_any_host_without_domains() {
     let node = Node::start(piko(), &[], &[]);
-    let (all, one) = (Service::start("all").await, Service::start("one").await);
+    let all = Service::start("all").await;
+    let one = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("*.s3/{},photos/{}", all.addr, one.addr), &[]);
     node.routes("photos", 200).await;
     eventually("the wildcard is there, too", || async {

@@ -230,7 +230,9 @@ async fn frame_types() {
 async fn messages() {
     let with = |more: &[(&str, &str)]| frame(HEADERS, COMPLETE, 1, &request("GET", more));
     let only = |headers: &[(&str, &str)]| frame(HEADERS, COMPLETE, 1, &block(headers));
-    let (method, scheme, path) = ((":method", "GET"), (":scheme", "http"), (":path", "/"));
+    let method = (":method", "GET");
+    let scheme = (":scheme", "http");
+    let path = (":path", "/");
     let sized = frame(HEADERS, END_HEADERS, 1, &request("POST", &[("content-length", "1")]));
     let trailers = |flags, headers: &[(&str, &str)]| {
         join(&[post(1), frame(DATA, 0, 1, b"x"), frame(HEADERS, flags, 1, &block(headers))])

@@ -47,7 +47,9 @@ async fn early_response_reaches_the_client_through_nginx() {
     let request = [head.as_bytes(), &vec![b'x'; 5_000_000]].concat();
     for _ in 0..10 {
         let (read, write) = TcpStream::connect(nginx.proxy).await.unwrap().into_split();
-        let (mut read, mut write, request) = (read, write, request.clone());
+        let mut read = read;
+        let mut write = write;
+        let request = request.clone();
         let sending = AbortOnDropHandle::new(tokio::spawn(async move {
             let _ = write.write_all(&request).await;
             write
@@ -71,7 +73,8 @@ async fn proxy_protocol_provides_the_client_address() {
     let _agent = agent(piko(), node.upstream, &format!("my-endpoint/{}", service.addr), &[]);
     let dir = tempfile::tempdir().unwrap();
     for version in ["send-proxy", "send-proxy-v2"] {
-        let (at, file) = (free_addr(), dir.path().join(version));
+        let at = free_addr();
+        let file = dir.path().join(version);
         let lines = format!(
             "defaults\n mode tcp\n timeout connect 5s\n timeout client 1m\n timeout server 1m\n\
              listen all\n bind {at}\n source 127.0.0.1\n server node {} {version}\n",

@@ -96,7 +96,8 @@ async fn get_http2(addr: SocketAddr, framing: Framing, mut read: impl AsyncFnMut
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request = Request::get(format!("http://pieces.example.com{}", path(framing))).body(()).unwrap();
     let (response, _) = client.ready().await.unwrap().send_request(request, true).unwrap();
-    let (mut all, mut body) = (Vec::new(), response.await.unwrap().into_body());
+    let mut all = Vec::new();
+    let mut body = response.await.unwrap().into_body();
     read(0).await;
     while let Some(data) = body.data().await {
         let data: Bytes = data.unwrap();

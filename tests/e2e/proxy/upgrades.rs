@@ -182,7 +182,8 @@ async fn oversized_upgrade_body_is_rejected() {
     let _agent = agent(piko(), node.upstream, &format!("docker/{addr}"), &[]);
     node.routes("docker", 404).await;
     let before = requests.lock().len();
-    let (max, more) = (64 << 10, 100);
+    let max = 64 << 10;
+    let more = 100;
     let chunk =
         format!("{:x}\r\n{}\r\n{more:x}\r\n", max, "o".repeat(max)) + &"o".repeat(more) + "\r\n0\r\n\r\n";
     for (framing, body) in [

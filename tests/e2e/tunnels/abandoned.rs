@@ -74,9 +74,11 @@ async fn a_write_that_waits_for_its_auth_service_is_not_forwarded() {
     let config = tempfile::NamedTempFile::new().unwrap();
     let guard = "{access: {any_of: [{forward_auth: {endpoint: app, timeout: 1m}}]}}";
     std::fs::write(&config, format!("proxy: {{endpoints: {{guarded: {guard}}}}}")).unwrap();
-    let (line, path) = (Line::new(1 << 20), format!("--config.path={}", config.path().display()));
+    let line = Line::new(1 << 20);
+    let path = format!("--config.path={}", config.path().display());
     let (nodes, _auth_agent, _auth) = site(&line, &[PATIENT[0], PATIENT[1], &path], &[]).await;
-    let (node, service) = (&nodes[0], Service::start("guarded").await);
+    let node = &nodes[0];
+    let service = Service::start("guarded").await;
     let _agent = agent(piko(), node.upstream, &format!("guarded/{}", service.addr), &[]);
     node.routes("guarded", 200).await;
     line.interrupt();

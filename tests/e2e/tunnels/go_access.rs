@@ -80,7 +80,8 @@ async fn a_page_cannot_connect_as_either_kind_of_agent() {
 
 #[tokio::test]
 async fn a_tenant_has_its_own_endpoints_and_limit() {
-    let (dir, service) = (tempfile::tempdir().unwrap(), Service::start("acme").await);
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start("acme").await;
     let config = json!({
         "upstream": { "tenants": [{ "id": "acme", "auth": { "hmac_secret_key": KEY } }] },
         "proxy": { "tenants": { "acme": { "domains": ["acme.example.com"] } } },
@@ -100,9 +101,12 @@ async fn a_tenant_has_its_own_endpoints_and_limit() {
 
 #[tokio::test]
 async fn kick_and_revocation_close_the_tunnel() {
-    let (dir, service) = (tempfile::tempdir().unwrap(), Service::start("go").await);
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start("go").await;
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let (key, admin, device) = (path("key"), path("admin"), path("device"));
+    let key = path("key");
+    let admin = path("admin");
+    let device = path("device");
     std::fs::write(&key, KEY).unwrap();
     std::fs::write(&admin, sign(json!({}))).unwrap();
     assert!(run(piko(), &["token", "new", "-k", &key, "-e", "app", "--out", &device]).status.success());
@@ -134,7 +138,8 @@ async fn kick_and_revocation_close_the_tunnel() {
 
 #[tokio::test]
 async fn tcp_cannot_bypass_a_policy_on_any_node_and_follows_reloads() {
-    let (dir, service) = (tempfile::tempdir().unwrap(), Service::start("go").await);
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start("go").await;
     let policy = |app: Value| configure(&dir, json!({ "proxy": { "endpoints": { "app": app } } }));
     let nodes = cluster(piko(), 2, &[&policy(json!({ "max_body": "1KiB" }))]).await;
     let _agent = listen(&nodes[0], "app", service.addr).await;

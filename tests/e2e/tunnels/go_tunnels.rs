@@ -66,7 +66,8 @@ pub(crate) async fn logged(node: &Node, text: &str) {
 
 #[tokio::test]
 async fn http_websockets_and_events_pass_one_node_or_two() {
-    let (nodes, service) = (cluster(piko(), 2, &[]).await, Service::start("go").await);
+    let nodes = cluster(piko(), 2, &[]).await;
+    let service = Service::start("go").await;
     let agent = listen(&nodes[0], "%61pp?name=ignored", service.addr).await;
     for _ in 0..10 {
         assert_eq!(received(&fetch(&nodes[0], "app", "/a?b=c").await)["path"], "/a?b=c");
@@ -103,7 +104,8 @@ async fn http_websockets_and_events_pass_one_node_or_two() {
 
 #[tokio::test]
 async fn a_tcp_service_speaks_first_and_outlives_a_half_close() {
-    let (nodes, service) = (cluster(piko(), 2, &[]).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let nodes = cluster(piko(), 2, &[]).await;
+    let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let _agent = listen(&nodes[0], "ssh", service.local_addr().unwrap()).await;
     for node in &nodes {
         let mut client = eventually("the node routes", || async { dial(node, "ssh").await.ok() }).await;
@@ -112,7 +114,8 @@ async fn a_tcp_service_speaks_first_and_outlives_a_half_close() {
         read_until(&mut client, "greeting").await;
         client.write_all(b"request").await.unwrap();
         client.shutdown().await.unwrap();
-        let (mut request, mut response) = (String::new(), String::new());
+        let mut request = String::new();
+        let mut response = String::new();
         within("the client's end", served.read_to_string(&mut request)).await.unwrap();
         served.write_all(b"response").await.unwrap();
         drop(served);
@@ -123,7 +126,8 @@ async fn a_tcp_service_speaks_first_and_outlives_a_half_close() {
 
 #[tokio::test]
 async fn a_listener_counts_once_on_every_node() {
-    let (nodes, service) = (cluster(piko(), 2, &[]).await, Service::start("go").await);
+    let nodes = cluster(piko(), 2, &[]).await;
+    let service = Service::start("go").await;
     let _agent = listen(&nodes[0], "app", service.addr).await;
     let owner = nodes[0].id().await;
     let row =
@@ -146,7 +150,8 @@ async fn a_listener_counts_once_on_every_node() {
 
 #[tokio::test]
 async fn go_away_ends_routing_but_not_requests() {
-    let (nodes, other) = (cluster(piko(), 1, &[]).await, Service::start("other").await);
+    let nodes = cluster(piko(), 1, &[]).await;
+    let other = Service::start("other").await;
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let leaving = listen(&nodes[0], "app", service.local_addr().unwrap()).await;
     let in_flight = hold(&nodes[0], &service).await;
@@ -205,7 +210,8 @@ async fn a_tunnel_that_cannot_close_yet_keeps_its_endpoint_online() {
 
 #[tokio::test]
 async fn refused_and_lost_requests_are_retried() {
-    let (nodes, other) = (cluster(piko(), 1, &[]).await, Service::start("other").await);
+    let nodes = cluster(piko(), 1, &[]).await;
+    let other = Service::start("other").await;
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let failing = listen(&nodes[0], "app", service.local_addr().unwrap()).await;
     let (mut client, _served) = hold(&nodes[0], &service).await;
@@ -226,8 +232,10 @@ async fn refused_and_lost_requests_are_retried() {
 
 #[tokio::test]
 async fn bad_input_ends_only_its_own_tunnel() {
-    let (nodes, service) = (cluster(piko(), 1, &[]).await, Service::start("go").await);
-    let (node, _healthy) = (&nodes[0], listen(&nodes[0], "app", service.addr).await);
+    let nodes = cluster(piko(), 1, &[]).await;
+    let service = Service::start("go").await;
+    let node = &nodes[0];
+    let _healthy = listen(&nodes[0], "app", service.addr).await;
     let streams: Vec<u8> = (0..1000).flat_map(|n| header(WINDOW_UPDATE, SYN, 2 * n + 1, 0)).collect();
     for (bytes, reason) in [
         (vec![9; 12], "malformed yamux frame"),

@@ -25,7 +25,8 @@ pub(super) const SUSPENDED: &str = "piko_upstream_tunnels_suspended";
 
 /// The agent is on the first of two nodes.
 pub(super) async fn site(line: &Arc<Line>, node: &[&str], flags: &[&str]) -> (Vec<Node>, Program, Service) {
-    let (nodes, service) = (cluster(piko(), 2, node).await, Service::start("one").await);
+    let nodes = cluster(piko(), 2, node).await;
+    let service = Service::start("one").await;
     let flags = [flags, &["--connect.tunnels=1"]].concat();
     let agent = agent(piko(), line.to(nodes[0].upstream).await, &format!("app/{}", service.addr), &flags);
     nodes[1].routes("app", 200).await;

@@ -26,7 +26,8 @@ pub(crate) struct PortNode {
 impl PortNode {
     /// Starts a node on 127.0.0.`host`. `ports` and `endpoints` are the entries of those sections of `proxy`.
     pub(crate) async fn start(host: u8, join: &[SocketAddr], ports: &str, endpoints: &str) -> PortNode {
-        let (ip, file) = (Ipv4Addr::new(127, 0, 0, host), NamedTempFile::new().unwrap());
+        let ip = Ipv4Addr::new(127, 0, 0, host);
+        let file = NamedTempFile::new().unwrap();
         let ports = format!("bind_ip: {ip}, {ports}");
         std::fs::write(file.path(), config(&ports, endpoints)).unwrap();
         let node = Node::start(piko(), join, &["--config.path", file.path().to_str().unwrap()]);
@@ -96,7 +97,8 @@ pub(crate) async fn service() -> (SocketAddr, AbortOnDropHandle<()>) {
 
 /// Connects, and reads the greeting without sending anything.
 async fn greeted(addr: SocketAddr) -> Option<TcpStream> {
-    let (mut stream, mut greeting) = (TcpStream::connect(addr).await.ok()?, [0; GREETING.len()]);
+    let mut stream = TcpStream::connect(addr).await.ok()?;
+    let mut greeting = [0; GREETING.len()];
     within("a greeting or a close", stream.read_exact(&mut greeting)).await.ok()?;
     assert_eq!(&greeting, GREETING);
     Some(stream)
@@ -118,7 +120,8 @@ async fn assert_closes(addr: SocketAddr) {
 
 #[tokio::test]
 async fn fixed_ports_follow_reloads_and_ip_lists() {
-    let (first, second) = (free_ports(1), free_ports(1));
+    let first = free_ports(1);
+    let second = free_ports(1);
     let node = PortNode::start(2, &[], "", &format!("db: {{port: {first}}}")).await;
     let (service, _task) = service().await;
     let _agent = tcp_agent(node.node.upstream, "db", service);
@@ -229,7 +232,8 @@ async fn public_ports_leave_descriptors_to_the_other_ports() {
     let node = Node::start(&limited.path, &[], &[&range]);
     node.ready().await;
     let (service, _task) = service().await;
-    let (mut agents, mut clients) = (Vec::new(), Vec::new());
+    let mut agents = Vec::new();
+    let mut clients = Vec::new();
     for port in [first, first + 1] {
         let args = format!(
             "agent tcp db{port} {service} --remote-port={port} --connect.url=http://{}",
@@ -251,7 +255,8 @@ async fn public_ports_leave_descriptors_to_the_other_ports() {
 
 #[tokio::test]
 async fn a_port_that_cannot_be_opened_is_reported() {
-    let (port, dir) = (free_ports(1), tempfile::tempdir().unwrap());
+    let port = free_ports(1);
+    let dir = tempfile::tempdir().unwrap();
     let occupant = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.unwrap();
     let [key, token, file] =
         ["key", "token", "server.yaml"].map(|name| format!("{}/{name}", dir.path().display()));
@@ -281,7 +286,8 @@ async fn a_port_that_cannot_be_opened_is_reported() {
 
 #[tokio::test]
 async fn an_agent_learns_that_it_lost_its_port_and_gets_it_back() {
-    let (requested, fixed) = (free_ports(1), free_ports(1));
+    let requested = free_ports(1);
+    let fixed = free_ports(1);
     let configured = format!("ssh: {{port: {fixed}}}");
     let node = PortNode::start(2, &[], &format!("range: {requested}-{requested}"), &configured).await;
     let (service, _task) = service().await;

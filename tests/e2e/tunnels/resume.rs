@@ -45,7 +45,8 @@ impl Site {
     }
 
     async fn without_agent(node_flags: &[&str]) -> Site {
-        let (line, nodes) = (Line::new(400_000), cluster(piko(), 2, node_flags).await);
+        let line = Line::new(400_000);
+        let nodes = cluster(piko(), 2, node_flags).await;
         let balancer = watch::Sender::new(nodes[0].upstream);
         let addr = line.to_current(balancer.subscribe()).await;
         Site { line, nodes, balancer, addr, service: Service::start("one").await }
@@ -195,9 +196,11 @@ async fn an_idle_tunnel_of_a_killed_node_is_not_retried() {
 
 /// Closes the tunnel's connection, and counts the hedges that an overloaded node gets until the first attempt times out.
 async fn count_hedges(site: &Site) -> usize {
-    let (overloaded, mut dials) = (site.cut_to_listener().await, Vec::new());
+    let overloaded = site.cut_to_listener().await;
+    let mut dials = Vec::new();
     let mut next_attempt = async || accept_with_line(&overloaded, "x-piko-resume:", &mut dials).await;
-    let (mut first, mut hedges) = (next_attempt().await, Vec::new());
+    let mut first = next_attempt().await;
+    let mut hedges = Vec::new();
     tokio::select! {
         biased;
         () = async { while let Ok(Some(_)) = first.next_line().await {} } => {}

@@ -106,7 +106,8 @@ struct Setup {
 
 async fn setup(more: &[&str]) -> Setup {
     let nodes = cluster(piko(), 2, more).await;
-    let (tcp, http) = (Service::start().await, Service::start().await);
+    let tcp = Service::start().await;
+    let http = Service::start().await;
     let http_agent = agent(piko(), nodes[0].upstream, &format!("http/{}", http.addr), &[]);
     nodes[0].upstreams(1).await;
     let agents = [tcp_agent(nodes[0].upstream, "tcp", tcp.addr), http_agent];
@@ -141,12 +142,22 @@ async fn killed_process_resets_its_connections() {
         let mut setup = setup(&[]).await;
         let mut connections = setup.connections().await;
         match victims {
-            "nodes" => setup.nodes.iter_mut().for_each(|node| node.program.kill()),
-            "agents" => setup.agents.iter_mut().for_each(Program::kill),
+            "nodes" => {
+                for node in &mut setup.nodes {
+                    node.program.kill();
+                }
+            }
+            "agents" => {
+                for agent in &mut setup.agents {
+                    agent.kill();
+                }
+            }
             _ => {
                 // The last two paths use no forwarder.
                 connections.truncate(setup.ports.len());
-                setup.ports.iter_mut().for_each(|(_, program)| program.kill());
+                for (_, program) in &mut setup.ports {
+                    program.kill();
+                }
             }
         }
         for (n, (near, far)) in connections.iter_mut().enumerate() {
@@ -221,7 +232,9 @@ async fn reset_propagates() {
         assert_eq!(read_rest(&mut far).await, RESET, "path {path}");
     }
     let mut connections = setup.connections().await;
-    setup.agents.iter_mut().for_each(Program::kill);
+    for agent in &mut setup.agents {
+        agent.kill();
+    }
     for (path, (near, _)) in connections.iter_mut().enumerate() {
         assert_eq!(read_rest(near).await, RESET, "path {path}");
     }
@@ -231,7 +244,9 @@ async fn reset_propagates() {
 async fn killed_node_resets_the_service_connection() {
     let mut setup = setup(&[]).await;
     let mut connections = setup.connections().await;
-    setup.nodes.iter_mut().for_each(|node| node.program.kill());
+    for node in &mut setup.nodes {
+        node.program.kill();
+    }
     for (path, (_, far)) in connections.iter_mut().enumerate() {
         assert_eq!(read_rest(far).await, RESET, "path {path}");
     }

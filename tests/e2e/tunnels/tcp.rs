@@ -37,7 +37,8 @@ async fn echo() -> Echo {
         while let Ok((mut stream, _)) = listener.accept().await {
             let report = report.clone();
             connections.spawn(async move {
-                let (mut chunk, mut all) = (vec![0; 65_536], 0);
+                let mut chunk = vec![0; 65_536];
+                let mut all = 0;
                 while let Ok(n @ 1..) = stream.read(&mut chunk).await {
                     all += n as u64;
                     if stream.write_all(&chunk[..n]).await.is_err() {
@@ -60,7 +61,8 @@ pub(crate) fn tcp_agent(upstream: SocketAddr, endpoint: &str, addr: SocketAddr) 
 /// Starts `piko forward` from a free local port to the endpoint.
 pub(crate) async fn forward(proxy: SocketAddr, endpoint: &str, more: &[&str]) -> (SocketAddr, Program) {
     let port = free_addr();
-    let (addr, url) = (port.to_string(), format!("--connect.url=http://{proxy}"));
+    let addr = port.to_string();
+    let url = format!("--connect.url=http://{proxy}");
     let args = [&["forward", "tcp", &addr, endpoint, &url], more].concat();
     let program = Program::start(piko(), &args.into_iter().map(str::to_owned).collect::<Vec<_>>());
     eventually("the port is open", || async { TcpStream::connect(port).await.ok() }).await;
@@ -107,7 +109,8 @@ async fn a_forwarded_port_reaches_a_tcp_service_over_two_nodes() {
     let nodes = cluster(piko(), 2, &[]).await;
     let mut service = echo().await;
     let agent = tcp_agent(nodes[0].upstream, "my-database", service.addr);
-    let (by_upgrade, by_websocket) = ("--connect.transport=upgrade", "--connect.transport=websocket");
+    let by_upgrade = "--connect.transport=upgrade";
+    let by_websocket = "--connect.transport=websocket";
     for (node, transport) in [(0, by_upgrade), (1, by_upgrade), (1, by_websocket)] {
         let (port, mut program) = forward(nodes[node].proxy, "my-database", &[transport]).await;
         wait_for_tcp(port).await;
@@ -201,7 +204,9 @@ async fn bulk_data_arrives_intact_in_both_directions() {
         hash.finalize()
     };
     let received = async {
-        let (mut hash, mut buffer, mut left) = (Sha256::new(), vec![0; 1 << 16], 64 << 20);
+        let mut hash = Sha256::new();
+        let mut buffer = vec![0; 1 << 16];
+        let mut left = 64 << 20;
         while left > 0 {
             let max = buffer.len().min(left);
             let n = read.read(&mut buffer[..max]).await.unwrap();

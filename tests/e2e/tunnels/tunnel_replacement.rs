@@ -84,7 +84,8 @@ async fn a_guessed_bundle_name_closes_nothing() {
     let service = Service::start("one").await;
     let _agent = agent(piko(), node.upstream, &format!("app/{}", service.addr), &[]);
     node.routes("app", 200).await;
-    let (id, guess) = (node.id().await, "0".repeat(32));
+    let id = node.id().await;
+    let guess = "0".repeat(32);
     let handshake = format!(
         "GET /piko/v1/tunnel HTTP/1.1\r\nHost: x\r\nConnection: upgrade\r\nUpgrade: piko-tunnel\r\n\
          x-piko-known-nodes: {id}\r\nx-piko-lost-tunnels: {guess}@{id}, junk, @, {guess}@unknown\r\n\r\n"

@@ -25,7 +25,8 @@ pub(crate) async fn echo(addr: SocketAddr) -> AbortOnDropHandle<()> {
     AbortOnDropHandle::new(tokio::spawn(async move {
         let mut buffer = vec![0; 65_536];
         while let Ok((length, from)) = socket.recv_from(&mut buffer).await {
-            let (received, name) = (&buffer[..length], format!("from {from}"));
+            let received = &buffer[..length];
+            let name = format!("from {from}");
             let _ = socket.send_to(if received == WHO { name.as_bytes() } else { received }, from).await;
         }
     }))
@@ -59,7 +60,8 @@ pub(crate) async fn source(socket: &UdpSocket) -> Vec<u8> {
 
 /// Datagrams keep their boundaries, and each client keeps a flow of its own.
 async fn assert_relays(addr: SocketAddr) {
-    let (one, other) = (client(addr).await, client(addr).await);
+    let one = client(addr).await;
+    let other = client(addr).await;
     let flow = source(&one).await;
     for length in [0_usize, 1, 1_400, 60_000] {
         let payload: Vec<u8> = (0..length).map(|i| (i % 251) as u8).collect();
@@ -71,7 +73,9 @@ async fn assert_relays(addr: SocketAddr) {
 
 #[tokio::test]
 async fn datagrams_pass_public_ports_and_forward() {
-    let (first, service, local) = (free_ports(2), free_addr(), free_addr());
+    let first = free_ports(2);
+    let service = free_addr();
+    let local = free_addr();
     let range = format!("range: {first}-{}", first + 1);
     let near = PortNode::start(2, &[], &range, "").await;
     let far = PortNode::start(3, &[near.node.gossip], &range, "").await;
@@ -101,11 +105,13 @@ async fn datagrams_pass_public_ports_and_forward() {
 
 #[tokio::test]
 async fn udp_and_tcp_listeners_of_one_name_are_separate() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let range = format!("range: {port}-{port}");
     let near = PortNode::start(2, &[], &range, "").await;
     let far = PortNode::start(3, &[near.node.gossip], &range, "").await;
-    let (_echo, (tcp_service, _task)) = (echo(service).await, public_ports::service().await);
+    let _echo = echo(service).await;
+    let (tcp_service, _task) = public_ports::service().await;
     let udp = near.agent(&format!("udp dns {service} --remote-port={port}"));
     granted_ports(&udp, 1).await;
     let tcp = near.agent(&format!("tcp dns {tcp_service} --remote-port={port}"));
@@ -130,11 +136,13 @@ async fn udp_and_tcp_listeners_of_one_name_are_separate() {
 
 #[tokio::test]
 async fn flow_on_a_fixed_port_outlasts_icmp_errors() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let node = PortNode::start(2, &[], "", &format!("dns: {{port: {port}, udp: true}}")).await;
     let (agent, _file) =
         node.agent_with(&[format!("{{endpoint_id: dns, addr: '{service}', protocol: udp}}")]);
-    let (running, socket) = (echo(service).await, client(node.addr(port)).await);
+    let running = echo(service).await;
+    let socket = client(node.addr(port)).await;
     let flow = source(&socket).await;
 
     running.abort();
@@ -151,7 +159,8 @@ async fn flow_on_a_fixed_port_outlasts_icmp_errors() {
 
 #[tokio::test]
 async fn idle_flow_expires_and_the_next_datagram_starts_another() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let endpoints = format!("dns: {{port: {port}, udp: true}}");
     let node = PortNode::start(2, &[], "udp_idle_timeout: 500ms", &endpoints).await;
     let _echo = echo(service).await;
@@ -164,12 +173,15 @@ async fn idle_flow_expires_and_the_next_datagram_starts_another() {
 
 #[tokio::test]
 async fn a_reload_ends_the_flows_that_it_denies_and_no_others() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let endpoints =
         |denied: &str| format!("dns: {{port: {port}, udp: true, access: {{deny_ips: [{denied}]}}}}");
     let node = PortNode::start(2, &[], "udp_idle_timeout: 1h", &endpoints("")).await;
-    let (_echo, agent) = (echo(service).await, node.agent(&format!("udp dns {service}")));
-    let (kept, denied) = (client(node.addr(port)).await, UdpSocket::bind("127.0.0.9:0").await.unwrap());
+    let _echo = echo(service).await;
+    let agent = node.agent(&format!("udp dns {service}"));
+    let kept = client(node.addr(port)).await;
+    let denied = UdpSocket::bind("127.0.0.9:0").await.unwrap();
     denied.connect(node.addr(port)).await.unwrap();
     let flow = source(&kept).await;
     source(&denied).await;
@@ -180,7 +192,8 @@ async fn a_reload_ends_the_flows_that_it_denies_and_no_others() {
 
 #[tokio::test]
 async fn denied_clients_do_not_use_up_the_flows() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let endpoints = format!("dns: {{port: {port}, udp: true, access: {{deny_ips: [127.0.0.9]}}}}");
     let node = PortNode::start(2, &[], "udp_max_flows: 2", &endpoints).await;
     let _echo = echo(service).await;
@@ -201,10 +214,13 @@ async fn denied_clients_do_not_use_up_the_flows() {
 
 #[tokio::test]
 async fn short_flows_do_not_fill_a_port() {
-    let (port, service, local) = (free_ports(1), free_addr(), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
+    let local = free_addr();
     let endpoints = format!("dns: {{port: {port}, udp: true}}");
     let node = PortNode::start(2, &[], "udp_max_flows: 4, udp_idle_timeout: 1h", &endpoints).await;
-    let (_echo, _agent) = (echo(service).await, node.agent(&format!("udp dns {service}")));
+    let _echo = echo(service).await;
+    let _agent = node.agent(&format!("udp dns {service}"));
     let args = format!("forward udp {local} dns --connect.url=http://{}", node.node.proxy);
     let forward = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
     for (addr, flows) in [(node.addr(port), 20_u16), (local, 1_020)] {
@@ -220,7 +236,8 @@ async fn short_flows_do_not_fill_a_port() {
 
 #[tokio::test]
 async fn one_way_flows_do_not_fill_a_port() {
-    let (port, service) = (free_ports(1), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let port = free_ports(1);
+    let service = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let node =
         PortNode::start(2, &[], "udp_max_flows: 2", &format!("log: {{port: {port}, udp: true}}")).await;
     let _agent = node.agent(&format!("udp log {}", service.local_addr().unwrap()));
@@ -233,9 +250,11 @@ async fn one_way_flows_do_not_fill_a_port() {
 
 #[tokio::test]
 async fn forward_replies_from_the_address_that_the_client_used() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let node = PortNode::start(2, &[], "", "").await;
-    let (_echo, _agent) = (echo(service).await, node.agent(&format!("udp dns {service}")));
+    let _echo = echo(service).await;
+    let _agent = node.agent(&format!("udp dns {service}"));
     let args = format!("forward udp :{port} dns --connect.url=http://{}", node.node.proxy);
     let _forward = Program::start(piko(), &args.split(' ').map(str::to_owned).collect::<Vec<_>>());
     // A connected socket discards a reply from any other address.
@@ -244,7 +263,8 @@ async fn forward_replies_from_the_address_that_the_client_used() {
 
 #[tokio::test]
 async fn flow_follows_its_port_to_another_endpoint() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let endpoint = |name: &str| format!("{name}: {{port: {port}, udp: true}}");
     let node = PortNode::start(2, &[], "", &endpoint("old")).await;
     let _echo = echo(service).await;
@@ -258,7 +278,8 @@ async fn flow_follows_its_port_to_another_endpoint() {
 
 #[tokio::test]
 async fn flow_does_not_hold_a_draining_tunnel_open() {
-    let (port, service) = (free_ports(1), free_addr());
+    let port = free_ports(1);
+    let service = free_addr();
     let endpoints = format!("dns: {{port: {port}, udp: true}}");
     let mut near = PortNode::start(2, &[], "", &endpoints).await;
     let far = PortNode::start(3, &[near.node.gossip], "", &endpoints).await;

@@ -31,7 +31,9 @@ pub fn run(target: &str, entry: impl Fn(&[u8])) {
         |name: &str, default| std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(default);
     let deadline = Instant::now() + Duration::from_secs(number("FUZZ_SECONDS", 0));
     let artifacts = root.join("artifacts").join(target);
-    seeds.iter().for_each(|seed| one(&artifacts, &entry, seed));
+    for seed in seeds.iter() {
+        one(&artifacts, &entry, seed);
+    }
     let words = words(&seeds);
     let mut random = Random(number("FUZZ_SEED", 1));
     let mut executions = seeds.len();

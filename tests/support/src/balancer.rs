@@ -23,7 +23,8 @@ impl Balancer {
     /// Starts HAProxy with `file`.
     pub async fn haproxy(file: &Path, nodes: &[Node]) -> Balancer {
         let dir = tempfile::tempdir().expect("create a temporary directory");
-        let (proxy, upstream) = (free_addr(), free_addr());
+        let proxy = free_addr();
+        let upstream = free_addr();
         let mut text = std::fs::read_to_string(file).expect("read the configuration");
         for (n, node) in nodes.iter().enumerate() {
             for (port, addr) in [(8000, node.proxy), (8001, node.upstream)] {

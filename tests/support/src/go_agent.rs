@@ -103,7 +103,8 @@ impl GoAgent {
         let headers = format!("upgrade: websocket\r\n{key}\r\n{headers}");
         let stream = upgrade(node, &format!("/piko/v1/upstream/{endpoint}"), &headers).await?;
         let socket = WebSocketStream::from_raw_socket(stream, Role::Client, None).await;
-        let ((frames, queued), state) = (mpsc::unbounded_channel(), Arc::<State>::default());
+        let (frames, queued) = mpsc::unbounded_channel();
+        let state = Arc::<State>::default();
         let task = tokio::spawn(run(socket, frames.clone(), queued, state.clone(), service));
         Ok(GoAgent { frames, state, task: AbortOnDropHandle::new(task) })
     }
@@ -142,7 +143,8 @@ async fn run(
     state: Arc<State>,
     service: SocketAddr,
 ) {
-    let (mut input, mut streams) = (Vec::new(), HashMap::<u32, Stream>::new());
+    let mut input = Vec::new();
+    let mut streams = HashMap::<u32, Stream>::new();
     loop {
         tokio::select! {
             // A write error is ignored, so that the node's last frames are still read.
@@ -188,7 +190,8 @@ fn take_frame(input: &mut Vec<u8>) -> Option<(u8, u16, u32, u32, Vec<u8>)> {
 
 impl Stream {
     fn accept(id: u32, service: SocketAddr, frames: Frames) -> Stream {
-        let ((data, received), window) = (mpsc::unbounded_channel(), Arc::new(Semaphore::new(WINDOW)));
+        let (data, received) = mpsc::unbounded_channel();
+        let window = Arc::new(Semaphore::new(WINDOW));
         let _ = frames.send(header(WINDOW_UPDATE, ACK, id, 0));
         let credit = window.clone();
         let task = tokio::spawn(async move {

@@ -44,7 +44,7 @@ pub fn installed(name: &str) -> PathBuf {
 
 /// `REDIS_SERVER` may name a replacement for `redis-server`, such as `valkey-server`.
 fn find(name: &str) -> Option<PathBuf> {
-    let replacement = std::env::var("REDIS_SERVER").ok().filter(|_| name == "redis-server");
+    let replacement = if name == "redis-server" { std::env::var("REDIS_SERVER").ok() } else { None };
     let name = replacement.as_deref().unwrap_or(name);
     if name.contains('/') {
         return Some(name.into());

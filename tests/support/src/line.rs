@@ -47,7 +47,9 @@ impl Line {
 
     /// Closes the open connections, and loses what they have buffered.
     pub fn cut(&self) {
-        self.tasks.lock().expect("no holder panics").drain(..).for_each(|task| task.abort());
+        for task in self.tasks.lock().expect("no holder panics").drain(..) {
+            task.abort();
+        }
     }
 
     /// Holds back the data of all connections.
@@ -67,7 +69,8 @@ impl Line {
 
     /// The two ends of a connection in memory.
     pub fn pipe(self: &Arc<Self>) -> (DuplexStream, DuplexStream) {
-        let ((near, a), (far, b)) = (duplex(16 << 10), duplex(16 << 10));
+        let (near, a) = duplex(16 << 10);
+        let (far, b) = duplex(16 << 10);
         self.join(a, b);
         (near, far)
     }
@@ -80,7 +83,8 @@ impl Line {
     /// Like [`Line::to`], for a destination that changes.
     pub async fn to_current(self: &Arc<Self>, to: watch::Receiver<SocketAddr>) -> SocketAddr {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let (addr, line) = (listener.local_addr().expect("its address"), self.clone());
+        let addr = listener.local_addr().expect("its address");
+        let line = self.clone();
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 let to = *to.borrow();
@@ -93,13 +97,17 @@ impl Line {
     }
 
     fn join<S: AsyncRead + AsyncWrite + Send + 'static>(self: &Arc<Self>, a: S, b: S) {
-        let ((a, b), number) = ((split(a), split(b)), self.connections.fetch_add(1, SeqCst));
+        let a = split(a);
+        let b = split(b);
+        let number = self.connections.fetch_add(1, SeqCst);
         let [forward, backward] = self.bottleneck.clone().unwrap_or_else(empty_queues);
         for (mut from, mut to, empty_at) in [(a.0, b.1, forward), (b.0, a.1, backward)] {
             let (queue, mut queued) = mpsc::unbounded_channel();
-            let (rate, mut blocked) = (self.bytes_per_second, self.blocked.subscribe());
+            let rate = self.bytes_per_second;
+            let mut blocked = self.blocked.subscribe();
             let reader = tokio::spawn(async move {
-                let (mut packet, mut free_at) = ([0; 1400], Instant::now());
+                let mut packet = [0; 1400];
+                let mut free_at = Instant::now();
                 while let Ok(length @ 1..) = from.read(&mut packet).await {
                     let mut empty_at = empty_at.lock().expect("no holder panics");
                     free_at = Instant::now().max(*empty_at) + Duration::from_secs(length as u64) / rate;

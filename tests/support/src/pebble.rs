@@ -33,7 +33,8 @@ impl Pebble {
 
     /// Starts both servers. Pebble validates HTTP-01 on `http_port` and TLS-ALPN-01 on `tls_port`.
     pub async fn start(&mut self, http_port: u16, tls_port: u16) {
-        let (dns, management) = (free_addr(), free_addr());
+        let dns = free_addr();
+        let management = free_addr();
         let mut config = json!({"pebble": {
             "listenAddress": self.api.to_string(),
             "managementListenAddress": management.to_string(),
@@ -58,7 +59,9 @@ impl Pebble {
             eventually("pebble listens", || async { TcpStream::connect(addr).await.ok() }).await;
         }
         // Pebble generates a new root at every start.
-        let (ca, root, url) = (self.api_ca(), self.root(), format!("https://{management}/roots/0"));
+        let ca = self.api_ca();
+        let root = self.root();
+        let url = format!("https://{management}/roots/0");
         let output = run(&installed("curl"), &["-fsS", "--noproxy", "*", "--cacert", &ca, "-o", &root, &url]);
         assert!(output.status.success(), "{output:?}");
     }

@@ -21,7 +21,8 @@ impl Redis {
 
     /// Starts the server and waits until it accepts connections.
     pub async fn start() -> Redis {
-        let (addr, dir) = (free_addr(), tempfile::tempdir().expect("create a temporary directory"));
+        let addr = free_addr();
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         Redis { program: launch(addr, dir.path()).await, addr, dir }
     }
 

@@ -207,7 +207,8 @@ async fn echo(name: &'static str, request: Request<Incoming>) -> Reply {
 
 async fn upload(request: Request<Incoming>) -> Reply {
     let mut body = request.into_body();
-    let (mut bytes, mut hash) = (0u64, Sha256::new());
+    let mut bytes = 0u64;
+    let mut hash = Sha256::new();
     while let Some(Ok(frame)) = body.frame().await {
         if let Some(data) = frame.data_ref() {
             bytes += data.len() as u64;

@@ -189,11 +189,9 @@ impl World {
         if reservations_expire {
             if let Ok(saved) = std::fs::read(&file) {
                 let mut saved: Value = serde_json::from_slice(&saved).unwrap();
-                saved["data"]
-                    .as_array_mut()
-                    .unwrap()
-                    .iter_mut()
-                    .for_each(|claim| claim["remaining"] = 0.into());
+                for claim in saved["data"].as_array_mut().unwrap() {
+                    claim["remaining"] = 0.into();
+                }
                 std::fs::write(file, saved.to_string()).unwrap();
             }
             self.claims.clear();
@@ -276,7 +274,8 @@ async fn names_and_tokens_stay_with_their_tenant() {
     require!("redis-server");
     let chosen = std::env::var("SEED").ok().map(|seed| vec![seed.parse::<u64>().unwrap()]);
     for seed in chosen.unwrap_or(vec![0, 1, 4, 38]) {
-        let (redis, mut rng) = (Redis::start().await, StdRng::seed_from_u64(seed));
+        let redis = Redis::start().await;
+        let mut rng = StdRng::seed_from_u64(seed);
         let mut world = World {
             cluster: Cluster::with_store(1, &redis, vendor::config()).await,
             steps: Vec::new(),

@@ -141,7 +141,8 @@ async fn a_header_stays_guarded_in_later_attempts() {
     let site = Site::start().await;
     site.configure(json!({}), &["a", "a", "c"]).await;
     let forged = [("x-p2", "set-header x-tenant acme; set-header x.tenant bob"), ("x.tenant", "bob")];
-    let (retry, fallback) = ([("x-p1", "set-endpoint c")], [("x-p1", "set-endpoint c; set-fallbacks b")]);
+    let retry = [("x-p1", "set-endpoint c")];
+    let fallback = [("x-p1", "set-endpoint c; set-fallbacks b")];
     for router in [[&retry[..], &RETRY].concat(), fallback.to_vec()] {
         let (_, events) = send(&site, "GET", &[&router, &forged, &[("x-fail", "c")]], b"").await;
         let seen = events.iter().map(|event| (event.endpoint.as_str(), event.header("x.tenant")));

@@ -114,7 +114,8 @@ async fn a_retry_sends_the_body_from_before_the_edits() {
 
 #[tokio::test]
 async fn a_body_that_is_gone_cannot_be_sent_again() {
-    let (site, large) = (site(json!({}), &["*"]).await, "x".repeat(300_000));
+    let site = site(json!({}), &["*"]).await;
+    let large = "x".repeat(300_000);
     for script in ["allow | set-endpoint b", "read-body | set-endpoint b", "transform | set-endpoint b"] {
         let (response, events) =
             send(&site, "POST", &[&[("x-p0", script), RETRY[1], A_FAILS]], large.as_bytes()).await;
@@ -329,7 +330,8 @@ async fn a_key_goes_with_the_endpoint_that_its_plugin_has_chosen() {
     assert_eq!(keys(&[("x-p0", router), ("x-p1", "set-fallbacks b")]).await, ["c:3", "b:"]);
     assert_eq!(keys(&[("x-p0", &format!("{router}; set-fallbacks b"))]).await, ["c:3", "b:3"]);
     assert_eq!(keys(&[("x-p0", "set-fallbacks b"), ("x-p1", router)]).await, ["c:3", "b:"]);
-    let (same, onward) = ("set-endpoint a; set-header x-key 4", "set-endpoint a; set-fallbacks b");
+    let same = "set-endpoint a; set-header x-key 4";
+    let onward = "set-endpoint a; set-fallbacks b";
     assert_eq!(keys(&[("x-p0", same), ("x-p1", "set-fallbacks b")]).await, ["a:4", "b:"]);
     assert_eq!(keys(&[("x-p0", router), ("x-p1", onward)]).await, ["a:3", "b:"]);
 }
@@ -341,7 +343,8 @@ async fn a_key_follows_the_routes_of_the_endpoint_that_its_plugin_has_chosen() {
         let events = send(&site, "GET", &[headers, &[("x-fail", "d")]], b"").await.1;
         Vec::from_iter(events.iter().map(|event| format!("{}:{}", event.endpoint, event.header("x-key"))))
     };
-    let (router, retry) = ("set-endpoint c; set-header x-key 3", ("x-p1-retry", "with-body"));
+    let router = "set-endpoint c; set-header x-key 3";
+    let retry = ("x-p1-retry", "with-body");
     assert_eq!(keys(&[("x-p0", router), ("x-p1", "set-fallbacks b")]).await, ["d:3", "b:"]);
     assert_eq!(keys(&[("x-p0", "set-fallbacks b"), ("x-p1", router)]).await, ["d:3", "b:"]);
     assert_eq!(keys(&[("x-p0", router), ("x-p1", "allow | set-endpoint b"), retry]).await, ["d:3", "b:"]);
@@ -383,7 +386,8 @@ async fn a_password_that_an_agent_has_checked_reaches_no_service() {
 
 #[tokio::test]
 async fn a_secret_in_the_path_or_body_keeps_a_request_from_other_endpoints() {
-    let (site, path) = (site(json!({}), &["a", "*", "a"]).await, format!("append-path bot{SECRET}"));
+    let site = site(json!({}), &["a", "*", "a"]).await;
+    let path = format!("append-path bot{SECRET}");
     for edit in [
         &[("x-p0", path.as_str())][..],
         &[("x-p2", &path)],

@@ -78,19 +78,23 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) async fn start() -> Site {
-        let (dir, events, mut servers) = (tempfile::tempdir().unwrap(), Events::default(), JoinSet::new());
+        let dir = tempfile::tempdir().unwrap();
+        let events = Events::default();
+        let mut servers = JoinSet::new();
         std::fs::write(dir.path().join("users"), USERS).unwrap();
         let file = dir.path().join("piko.yaml");
         std::fs::write(&file, file_with(json!({}), json!([]))).unwrap();
         let nodes = cluster(piko(), 2, &[&format!("--config.path={}", file.display())]).await;
         let mut serve = async |endpoint: Option<&'static str>| {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let (addr, events) = (listener.local_addr().unwrap(), events.clone());
+            let addr = listener.local_addr().unwrap();
+            let events = events.clone();
             let app = Router::new().fallback(move |request| respond(endpoint, events, request));
             servers.spawn(async { axum::serve(listener, app).await.unwrap() });
             addr
         };
-        let (witness, mut listeners) = (serve(None).await, [Vec::new(), Vec::new()]);
+        let witness = serve(None).await;
+        let mut listeners = [Vec::new(), Vec::new()];
         let guarded = serve(Some("guarded")).await;
         for endpoint in ENDPOINTS {
             let name = endpoint.trim_start_matches("acme/");
@@ -139,7 +143,8 @@ impl Site {
     /// Starts an agent for the endpoint `guarded`, whose listener has a flag, or a password.
     pub(super) async fn listen(&self, (flag, password): (&str, Option<&str>)) -> Program {
         let token = sign_with(&format!("agents-{KEY}"), json!({ "piko": { "endpoints": ["guarded"] } }));
-        let (service, node) = (self.guarded, self.nodes[0].upstream);
+        let service = self.guarded;
+        let node = self.nodes[0].upstream;
         let args = format!(
             "agent http guarded {service} --connect.url=http://{node} --connect.token={token} --inspect.disable{flag}"
         );
@@ -234,7 +239,8 @@ async fn respond(service: Option<&str>, events: Events, request: Request) -> (St
         }
         _ => StatusCode::OK,
     };
-    let (is_early, name) = (party == Party::Service && lists("x-refuse"), endpoint.clone());
+    let is_early = party == Party::Service && lists("x-refuse");
+    let name = endpoint.clone();
     let recorded = tokio::spawn(async move {
         let body = body.collect().await.ok();
         let trailers = body.iter().filter_map(|body| body.trailers()).flatten();

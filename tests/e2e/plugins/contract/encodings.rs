@@ -24,7 +24,9 @@ async fn curl(s: &Streams, path: &str, args: &[&str]) -> (String, String) {
 #[tokio::test]
 async fn edits_and_compression_work_in_front_of_nginx() {
     require!("curl", "nginx");
-    let (dir, addr, text) = (tempfile::tempdir().unwrap(), free_addr(), "a secret line\n".repeat(4000));
+    let dir = tempfile::tempdir().unwrap();
+    let addr = free_addr();
+    let text = "a secret line\n".repeat(4000);
     for name in ["gzip", "plain"] {
         std::fs::write(dir.path().join(name), &text).unwrap();
     }

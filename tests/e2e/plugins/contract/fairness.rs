@@ -58,7 +58,8 @@ async fn a_client_that_holds_every_stream_leaves_some_for_others() {
 async fn stalled_uploads_from_the_same_address_fail_no_other_request() {
     let limits =
         json!({"max_waiting": 2, "memory": "8MiB", "max_body": "1MiB", "max_waiting_memory": "8MiB"});
-    let (s, mut held) = (Streams::one(limits).await, Vec::new());
+    let s = Streams::one(limits).await;
+    let mut held = Vec::new();
     for _ in 0..8 {
         let mut client = s.open("POST /", "echo", "x-a-request: read\r\ncontent-length: 1000000\r\n").await;
         let _ = client.write_all(&vec![0; 900_000]).await;

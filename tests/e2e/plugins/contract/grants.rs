@@ -10,7 +10,8 @@ use crate::plugins::probe::{Gate, Probe, configure, eval, spawn_evals};
 
 #[tokio::test]
 async fn fetch_reaches_a_url_and_an_endpoint_on_another_node() {
-    let (dir, service) = (tempfile::tempdir().unwrap(), Service::start("api").await);
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start("api").await;
     let backends =
         json!({ "url": { "url": format!("http://{}/v1", service.addr) }, "tunnel": { "endpoint": "api" } });
     let nodes = cluster(piko(), 2, &[&configure(&dir, json!({ "backends": backends }), json!({}))]).await;
@@ -32,7 +33,8 @@ async fn fetch_reaches_a_url_and_an_endpoint_on_another_node() {
 
 #[tokio::test]
 async fn fetches_can_be_coalesced_or_detached() {
-    let (gate, audit) = (Gate::start().await, Gate::start().await);
+    let gate = Gate::start().await;
+    let audit = Gate::start().await;
     let p = Probe::start(json!({ "backends": { "gate": gate.backend(), "audit": audit.backend() } })).await;
     let calls = spawn_evals(p.node.proxy, 10, "fetch-coalesced gate /same");
     let other = spawn_evals(p.node.proxy, 1, "fetch-coalesced gate /other");
@@ -51,7 +53,8 @@ async fn fetches_can_be_coalesced_or_detached() {
 #[tokio::test]
 async fn plugin_reads_secrets_files_and_its_cache() {
     let dir = tempfile::tempdir().unwrap();
-    let (secret, file) = (dir.path().join("secret"), dir.path().join("table"));
+    let secret = dir.path().join("secret");
+    let file = dir.path().join("table");
     std::fs::write(&secret, "from-a-file\n").unwrap();
     std::fs::write(&file, "first").unwrap();
     let secrets = json!({ "inline": { "value": "from-the-config" }, "mounted": { "file": secret } });

@@ -57,7 +57,8 @@ async fn listeners_and_connections_need_admission() {
     assert_eq!(p.eval("cache-set healthy yes 600000").await, "ok");
     p.node.routes("flaky", 200).await;
 
-    let (addr, url) = (p.two.addr.to_string(), format!("--connect.url=http://{}", p.node.upstream));
+    let addr = p.two.addr.to_string();
+    let url = format!("--connect.url=http://{}", p.node.upstream);
     let _tcp =
         Program::start(piko(), &["agent", "tcp", "db", addr.as_str(), url.as_str()].map(str::to_owned));
     p.node.upstreams(5).await;

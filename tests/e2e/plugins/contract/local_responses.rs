@@ -42,7 +42,8 @@ async fn a_denial_can_be_edited_but_not_lifted() {
 async fn responses_of_other_plugins_and_missing_upstreams_are_seen() {
     let s = Streams::start(&[("a", json!({})), ("b", json!({}))], json!({})).await;
     for (denier, editor, status) in [("a", "b", 451), ("b", "a", 451), ("a", "a", 403)] {
-        let (request, local) = (format!("x-{denier}-request"), format!("x-{editor}-local"));
+        let request = format!("x-{denier}-request");
+        let local = format!("x-{editor}-local");
         assert_eq!(
             s.send("/", &[(&request, "deny"), (&local, "451")], b"").await.status,
             status,

@@ -100,7 +100,8 @@ async fn fallbacks_repeat_only_safe_and_permitted_requests() {
 #[tokio::test]
 async fn plugin_sees_the_tenant_and_the_tls_handshake() {
     require!("curl");
-    let (dir, files) = (tempfile::tempdir().unwrap(), Files::make());
+    let dir = tempfile::tempdir().unwrap();
+    let files = Files::make();
     let auth = json!({ "hmac_secret_key": KEY });
     let tls = json!({ "cert": files.path("cert"), "key": files.path("key"), "client_cas": files.path("ca") });
     let top = json!({

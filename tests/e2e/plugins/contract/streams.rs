@@ -48,8 +48,8 @@ impl Streams {
     pub(super) async fn start(plugins: &[(&str, Value)], top: Value) -> Streams {
         let dir = tempfile::tempdir().unwrap();
         let node = cluster(piko(), 1, &[&configure(&dir, plugins, top)]).await.remove(0);
-        let (service, manual) =
-            (Service::start("echo").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let service = Service::start("echo").await;
+        let manual = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoints = format!("echo/{},manual/{}", service.addr, manual.local_addr().unwrap());
         let agent = agent(piko(), node.upstream, &endpoints, &[]);
         node.upstreams(2).await;
@@ -68,8 +68,8 @@ impl Streams {
 
     /// Sends a request to `echo`: a POST if it has a body.
     pub(super) async fn send(&self, path: &str, headers: &[(&str, &str)], body: &[u8]) -> HttpResponse {
-        let (method, headers) =
-            (if body.is_empty() { "GET" } else { "POST" }, [headers, &[("host", "echo.test")]].concat());
+        let method = if body.is_empty() { "GET" } else { "POST" };
+        let headers = [headers, &[("host", "echo.test")]].concat();
         send(self.node.proxy, method, path, &headers, body.to_vec().into()).await.unwrap()
     }
 

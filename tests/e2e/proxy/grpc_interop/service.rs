@@ -156,7 +156,8 @@ impl StreamingService<Value> for Call {
     type Future = BoxFuture<'static, Result<Response<Responses>, Status>>;
 
     fn call(&mut self, request: Request<Streaming<Value>>) -> Self::Future {
-        let (active, requests) = (self.active.take(), request.into_inner());
+        let active = self.active.take();
+        let requests = request.into_inner();
         match self.method {
             Method::Call => handle_call(requests, active).boxed(),
             Method::Sum => handle_sum(requests, active).boxed(),

@@ -120,14 +120,19 @@ impl Case {
         if response.status == 101 {
             response.status = 200;
         }
-        (response.early, response.old, response.nominated) = (false, false, None);
+        response.early = false;
+        response.old = false;
+        response.nominated = None;
         self
     }
 }
 
 /// Returns the name of the header that `Connection` nominates.
 pub(super) fn nominated(headers: &Headers, index: Option<Index>) -> Option<&str> {
-    index.filter(|_| !headers.is_empty()).map(|index| index.get(headers).0.as_str())
+    if headers.is_empty() {
+        return None;
+    }
+    index.map(|index| index.get(headers).0.as_str())
 }
 
 /// Header names that no hop interprets, in mixed case.
@@ -262,7 +267,7 @@ pub(super) fn cases() -> impl Strategy<Value = Case> {
                 (framing, _) => in_few_chunks(framing, body),
             };
             // HTTP/2 has no `Connection` header.
-            let nominated = nominated.filter(|_| version != Version::Http2);
+            let nominated = if version == Version::Http2 { None } else { nominated };
             Case {
                 version,
                 relayed,

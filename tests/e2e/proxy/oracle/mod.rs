@@ -113,11 +113,11 @@ fn normalize_request(mut seen: ReadMessage, case: &Case) -> ReadMessage {
 /// Removes the permitted differences from a response.
 fn normalize_response(mut seen: ReadMessage, case: &Case) -> ReadMessage {
     let nominated = nominated(&case.response.headers, case.response.nominated).map(str::to_ascii_lowercase);
-    let nominated = nominated.filter(|_| !case.switches());
+    let nominated = if case.switches() { None } else { nominated };
     let own_id = case.response.headers.iter().any(|(name, _)| name.eq_ignore_ascii_case("x-request-id"));
     let dated = case.response.headers.iter().any(|(name, _)| name == "Date");
     let length = case.response.framing == Framing::Length && !case.switches();
-    let switched = seen.header("upgrade").filter(|_| seen.line == "101").map(str::to_owned);
+    let switched = if seen.line == "101" { seen.header("upgrade").map(str::to_owned) } else { None };
     seen.headers.retain(|(name, _)| {
         !HOP_BY_HOP.contains(&name.as_str())
             && (name != "date" || dated)
@@ -143,7 +143,9 @@ fn sorted(mut seen: ReadMessage) -> ReadMessage {
     let sort = |headers: &mut Headers| headers.sort_by(|a, b| a.0.cmp(&b.0));
     sort(&mut seen.headers);
     sort(&mut seen.trailers);
-    seen.hints.iter_mut().for_each(sort);
+    for hint in &mut seen.hints {
+        sort(hint);
+    }
     seen
 }
 
@@ -199,10 +201,11 @@ impl Fixture {
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let recorder =
             runtime.block_on(async { if h2 { Recorder::start_h2().await } else { Recorder::start().await } });
-        let (files, service) =
-            (Files::make(), format!("{}://{}", if h2 { "h2c" } else { "http" }, recorder.addr));
+        let files = Files::make();
+        let service = format!("{}://{}", if h2 { "h2c" } else { "http" }, recorder.addr);
         let mut proxy = json!({"access_log": {"disable": true}});
-        let (mut listener, mut origin) = (json!({"endpoint_id": "oracle", "addr": service}), String::new());
+        let mut listener = json!({"endpoint_id": "oracle", "addr": service});
+        let mut origin = String::new();
         match access {
             Access::Plain => {}
             Access::Tls => proxy["tls"] = json!({"cert": files.path("cert"), "key": files.path("key")}),

@@ -31,7 +31,7 @@ pub(super) struct Shared {
 impl Shared {
     /// Returns the scripted response if the request belongs to the current case.
     pub(super) fn scripted_response(&self, seen: &ReadMessage) -> Option<HttpResponse> {
-        self.script.lock().clone().filter(|_| seen.header("x-answer").is_some())
+        if seen.header("x-answer").is_some() { self.script.lock().clone() } else { None }
     }
 
     pub(super) fn record(&self, seen: ReadMessage) {

@@ -101,7 +101,9 @@ fn send(scripted: &HttpResponse, respond: &mut SendResponse<Bytes>, head: bool) 
     if scripted.framing == Framing::Length {
         response.headers_mut().insert(header::CONTENT_LENGTH, scripted.body.0.len().into());
     }
-    if let Some(trailers) = trailers.filter(|_| announced) {
+    if let Some(trailers) = trailers
+        && announced
+    {
         response.headers_mut().insert(header::TRAILER, wire::names(trailers).parse()?);
     }
     let bodiless = head || matches!(scripted.status, 204 | 304);

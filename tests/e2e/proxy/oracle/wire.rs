@@ -59,7 +59,9 @@ pub(super) fn text(bytes: &[u8]) -> String {
 pub(super) fn head(line: &str, headers: &Headers, framing: &Framing, length: usize) -> Vec<u8> {
     let mut head = bytes(&format!("{line}\r\n"));
     let mut header = |name: &str, value: &str| head.extend(bytes(&format!("{name}: {value}\r\n")));
-    headers.iter().for_each(|(name, value)| header(name, value));
+    for (name, value) in headers {
+        header(name, value);
+    }
     match framing {
         Framing::None | Framing::Close => {}
         Framing::Length => header("Content-Length", &length.to_string()),
@@ -89,7 +91,9 @@ pub(super) fn framed(framing: &Framing, body: &[u8]) -> Vec<u8> {
         framed.extend(b"\r\n");
     }
     framed.extend(b"0\r\n");
-    chunks.trailers.iter().for_each(|(name, value)| framed.extend(bytes(&format!("{name}: {value}\r\n"))));
+    for (name, value) in &chunks.trailers {
+        framed.extend(bytes(&format!("{name}: {value}\r\n")));
+    }
     framed.extend(b"\r\n");
     framed
 }
