@@ -56,7 +56,7 @@ def public_ports(piko):
 
 
 def udp_service_upgrade(piko):
-    """The step of docs/guides/upgrades.md, for a release that was installed with client-side apply."""
+    """The step of docs/upgrades/0.4.md, for a release that was installed with client-side apply."""
     install_released_chart(piko, port_values(piko), "--server-side=false")
     with piko.steady_clients(port_clients(piko)):
         piko.upgrade("--server-side=true")
