@@ -15,8 +15,8 @@ use smol_str::SmolStr;
 use tokio::sync::watch;
 
 use super::admitted::Admitted;
+use super::body::response::ResponseBody;
 use super::endpoint_attempt::EndpointAttempt;
-use super::forward::response_body::ResponseBody;
 use super::reroutes::allowance::Allowance;
 use super::reroutes::{Reroutes, is_denial};
 use crate::downstream::client::Client;

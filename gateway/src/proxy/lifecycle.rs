@@ -18,6 +18,7 @@ use std::pin::pin;
 use async_trait::async_trait;
 use http::{StatusCode, header};
 use piko_auth::Claims;
+use piko_policy::Failure;
 use piko_policy::Stop;
 use piko_policy::head::edit_headers;
 use piko_tunnel::boxed::boxed;
@@ -37,11 +38,11 @@ use super::forward::Forward;
 use super::gateway::Gateway;
 use super::local_reply::LocalReply;
 use super::readmission::Rerouted;
-use super::{access_log, distrust, grpc_error, trace};
+use super::telemetry::{access_log, trace};
+use super::{distrust, grpc_error, reply};
 use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
-use piko_policy::Failure;
 
 /// Size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.
 const MAX_FORWARD_FUTURE: usize = 7 << 10;
@@ -165,7 +166,7 @@ impl ProxyHttp for Gateway {
             Ok(admitted) => ctx.admitted = Some(admitted),
             Err(Stop::Fail(failure)) => return Err(failure.into_error()),
             Err(Stop::Respond(response)) => {
-                Box::pin(self.reply(session, ctx, LocalReply::framed(*response)?)).await?
+                Box::pin(reply::send(self, session, ctx, LocalReply::framed(*response)?)).await?
             }
         }
         Ok(ctx.admitted.is_none())
@@ -278,10 +279,10 @@ impl ProxyHttp for Gateway {
             client.set_keep_alive(false);
         }
         let edited = ctx.reroutes.as_mut().and_then(|reroutes| reroutes.last_response.reply.take());
-        let Ok(response) = edited.map_or_else(|| self.reply_for(failure, session, ctx), Ok) else {
+        let Ok(response) = edited.map_or_else(|| reply::for_failure(self, failure, session, ctx), Ok) else {
             return aborted;
         };
-        if self.reply(session, ctx, response).await.is_err() {
+        if reply::send(self, session, ctx, response).await.is_err() {
             return aborted;
         }
         FailToProxy { error_code: reply.status.as_u16(), can_reuse_downstream: true }

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use http::{Response, StatusCode, header};
+use piko_policy::Reply;
 use piko_wire::failure::BodyFields;
 use piko_wire::headers;
 use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 
 use crate::downstream::pages::Pages;
-use piko_policy::Reply;
 
 /// A complete response from this node or a plugin.
 pub(crate) struct LocalReply {

@@ -7,17 +7,14 @@
 //! - [`readmission`] replaces an [`endpoint_attempt`] with a retry or a fallback. [`reroutes`] has what outlasts them.
 //! - [`local_reply`] builds this node's own responses.
 
-mod access_log;
 mod admission;
 mod admitted;
 mod agent_token;
 mod aliases;
-mod body_buffer;
-mod compress;
+mod body;
 mod context;
 mod distrust;
 mod endpoint_attempt;
-mod error_fields;
 mod filter;
 mod forward;
 #[cfg(any(test, fuzzing))]
@@ -27,7 +24,8 @@ mod grpc_error;
 mod lifecycle;
 mod local_reply;
 mod readmission;
+mod reply;
 mod reroutes;
-mod trace;
+mod telemetry;
 mod views;
 pub(crate) mod worker;

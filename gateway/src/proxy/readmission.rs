@@ -23,6 +23,7 @@ use super::filter::wasm;
 use super::forward::request_body::RequestBody;
 use super::forward::{Forward, Held};
 use super::local_reply::LocalReply;
+use super::reply;
 use super::reroutes::Reroutes;
 use super::reroutes::checkpoint::SavedRequest;
 use crate::downstream::head::parse::ParsedHead;
@@ -85,7 +86,7 @@ impl Forward<'_> {
             Ok(()) => Ok(Rerouted::Admitted),
             Err(Stop::Fail(failure)) => Err(failure.into_error()),
             Err(Stop::Respond(response)) => {
-                self.gateway.reply(self.session, self.ctx, LocalReply::framed(*response)?).await?;
+                reply::send(self.gateway, self.session, self.ctx, LocalReply::framed(*response)?).await?;
                 Ok(Rerouted::Responded)
             }
         }
@@ -109,7 +110,7 @@ impl Forward<'_> {
     /// Lets plugins retry the node's own error, by running `on-local-response` now rather than in `fail_to_proxy`.
     async fn run_local_hooks(&mut self, failure: Failure) -> Result<()> {
         if self.ctx.allow_retries(&self.client, &self.gateway.phase) {
-            let mut reply = self.gateway.reply_for(failure, self.session, self.ctx)?;
+            let mut reply = reply::for_failure(self.gateway, failure, self.session, self.ctx)?;
             let hooks = wasm::local::run(None, self.session, self.ctx, &mut reply);
             self.client.watch_during(pin!(hooks), &mut self.has_client_left).await;
             self.reroutes().last_response.reply = Some(reply);

@@ -3,13 +3,13 @@
 //! The ID lives only in the `x-request-id` header. Plugins may replace it, and every hop logs it from there.
 
 use http::HeaderValue;
+use piko_policy::Failure;
+use piko_policy::head::edit_headers;
 use piko_wire::headers::REQUEST_ID;
 use pingora_error::Result;
 use pingora_http::{RequestHeader, ResponseHeader};
 
 use crate::config::RequestIds;
-use piko_policy::Failure;
-use piko_policy::head::edit_headers;
 
 /// Longest ID accepted from a client, in bytes. Common ones have 32 to 64, and each appears in every log line.
 const MAX_LENGTH: usize = 128;

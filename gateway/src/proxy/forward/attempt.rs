@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use http::{Response, StatusCode, Version};
+use piko_policy::Failure;
 use piko_tunnel::boxed::boxed;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::liveness::lifecycle::PING_AFTER;
@@ -29,7 +30,6 @@ use crate::route::outlier::{Fault, Outcome};
 use crate::route::retry::{FailurePoint, missed_destination};
 use crate::route::transport::{PendingResponse, ResponseHead, Transport};
 use crate::route::{InFlight, fits_retry_buffer};
-use piko_policy::Failure;
 
 pub(super) struct Attempt<'a> {
     pub(super) gateway: &'a Gateway,

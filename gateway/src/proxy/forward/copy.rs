@@ -5,7 +5,7 @@ use pingora_proxy::ProxyHttp as _;
 
 use super::attempt::Attempt;
 use super::error::AttemptError;
-use super::response_body::{Next, ResponseBody};
+use crate::proxy::body::response::{Next, ResponseBody};
 
 /// Marks the start of the response and runs the `response_filter` phase.
 pub(super) async fn filter_head(

@@ -1,13 +1,13 @@
 //! Errors of one attempt.
 
 use http::Response;
+use piko_policy::Failure;
 use piko_tunnel::stream::receive::Receiver;
 use pingora_error::{Error, ErrorType};
 
-use super::response_body::BodyError;
+use crate::proxy::body::response::BodyError;
 use crate::route::retry::{self, FailurePoint};
 use crate::route::transport::StreamError;
-use piko_policy::Failure;
 
 pub(super) enum AttemptError {
     /// The client disconnected, stalled or aborted its request.

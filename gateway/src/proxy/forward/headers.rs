@@ -3,11 +3,11 @@
 use http::header;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, Version, request, response, uri};
+use piko_policy::Failure;
 use piko_wire::{EndpointId, EndpointKey, headers};
 use pingora_http::RequestHeader;
 
 use crate::downstream::head::parse::{Framing, ParsedHead, TcpEncoding, Upgrade};
-use piko_policy::Failure;
 
 /// Builds the HTTP/2 request head (RFC 9113, section 8.3) in one pass over the client's headers.
 pub(crate) fn upstream_request(

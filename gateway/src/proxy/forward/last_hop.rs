@@ -7,6 +7,7 @@ use piko_wire::headers;
 use super::attempt::Attempt;
 use super::error::AttemptError;
 use crate::proxy::local_reply::LocalReply;
+use crate::proxy::reply;
 use crate::route::Kind;
 
 /// Applies the policy of a local listener, and adds the user to the upstream request's `headers`. Returns `false` if the
@@ -25,7 +26,7 @@ pub(super) async fn admit(
         Err(Stop::Fail(failure)) => Err(AttemptError::fatal(failure)),
         Err(Stop::Respond(response)) => {
             let reply = LocalReply::framed(*response).map_err(AttemptError::filter)?;
-            attempt.gateway.reply(attempt.session, ctx, reply).await.map_err(AttemptError::Client)?;
+            reply::send(attempt.gateway, attempt.session, ctx, reply).await.map_err(AttemptError::Client)?;
             Ok(false)
         }
     }

@@ -8,6 +8,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderName};
 use piko_body::BodyStream;
+use piko_policy::Failure;
+use piko_policy::remove_identity;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{Framing, MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
@@ -16,17 +18,15 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use super::error::AttemptError;
-use super::response_body::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::proxy::aliases;
-use crate::proxy::body_buffer::{advance_request, check_received};
+use crate::proxy::body::buffer::{advance_request, check_received};
+use crate::proxy::body::response::{COALESCED_CHUNK, SMALL_CHUNK};
 use crate::proxy::context::RequestContext;
 use crate::proxy::reroutes::allowance::Upload;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::transport::Abort as _;
-use piko_policy::Failure;
-use piko_policy::remove_identity;
 
 /// How long a chunk waits for the upstream before its client is watched, which costs a read-ahead buffer.
 const STALLED_AFTER: Duration = Duration::from_millis(500);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
+use piko_policy::{Body, Failure};
 use piko_tunnel::shutdown::activity;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
@@ -12,13 +13,12 @@ use super::copy::{copy_body, filter_head};
 use super::error::AttemptError;
 use super::headers::downstream_response;
 use super::last_hop;
-use super::response_body::ResponseBody;
 use crate::downstream::pages::Page;
-use crate::proxy::compress;
+use crate::proxy::body::response::ResponseBody;
+use crate::proxy::filter::compress;
 use crate::proxy::grpc_error::{self, Restored};
 use crate::proxy::reroutes::is_denial;
 use crate::route::Kind;
-use piko_policy::{Body, Failure};
 
 /// Sends the head and the body. If the body is truncated, the client still gets everything before the error.
 pub(super) async fn relay(

@@ -1,6 +1,9 @@
 //! The waits of a client request for a permit and for an upstream, with their timing and metrics. Both end
 //! when the client disconnects.
 
+use piko_policy::Failure;
+use piko_tunnel::boxed::boxed;
+use piko_wire::RouteId;
 use std::pin::pin;
 use std::time::Instant;
 
@@ -9,9 +12,6 @@ use crate::proxy::admitted::Admitted;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::route::{Criteria, InFlight, Kind};
-use piko_policy::Failure;
-use piko_tunnel::boxed::boxed;
-use piko_wire::RouteId;
 
 /// Holds a request until the concurrency limits have room for it, or sheds it.
 pub(super) async fn acquire_permit(

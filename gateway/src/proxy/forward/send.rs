@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use http::{HeaderValue, Request, request};
+use piko_policy::{Body, Failure, ListenerGuard};
 use piko_telemetry::traces::{Recording, TRACEPARENT};
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
@@ -19,7 +20,6 @@ use super::{duplex, last_hop, password, response, upgrade};
 use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
 use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
 use crate::route::{Kind, fits_retry_buffer};
-use piko_policy::{Body, Failure, ListenerGuard};
 
 pub(super) async fn run(
     attempt: &mut Attempt<'_>,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
+use piko_policy::{Body, Failure};
 use piko_tunnel::handshake;
 use piko_tunnel::limits::FLUSH_DELAY;
 use piko_tunnel::shutdown::activity::mark_long_lived;
@@ -23,14 +24,13 @@ use super::error::AttemptError;
 use super::headers::switching_protocols;
 use super::request_body::send_filtered;
 use super::response::note_remote_agent;
-use super::response_body::{Next, ResponseBody};
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 use crate::downstream::head::parse::{TcpEncoding, Upgrade};
+use crate::proxy::body::response::{Next, ResponseBody};
 use crate::route::retry::FailurePoint;
 use crate::route::transport::PendingResponse;
-use piko_policy::{Body, Failure};
 
 /// Idle timeout of a half-closed WebSocket, enough for the closing handshake (RFC 6455, section 7).
 const LINGER: Duration = Duration::from_secs(10);

@@ -8,7 +8,7 @@ use pingora_error::Result;
 use pingora_proxy::Session;
 
 use crate::downstream::client::Client;
-use crate::proxy::body_buffer::fill_request;
+use crate::proxy::body::buffer::fill_request;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 

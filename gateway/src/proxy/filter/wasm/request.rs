@@ -18,7 +18,7 @@ use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 use crate::proxy::reroutes::Reroutes;
 use crate::proxy::reroutes::checkpoint::SavedRequest;
-use crate::proxy::trace;
+use crate::proxy::telemetry::trace;
 use crate::proxy::views::BorrowedHeaders;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::preference::ChosenAgent;

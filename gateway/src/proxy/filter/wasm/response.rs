@@ -12,9 +12,9 @@ use pingora_http::ResponseHeader;
 use smol_str::ToSmolStr as _;
 
 use super::error::failure;
-use crate::proxy::body_buffer::fill_response;
+use crate::proxy::body::buffer::fill_response;
+use crate::proxy::body::response::ResponseBody;
 use crate::proxy::context::RequestContext;
-use crate::proxy::forward::response_body::ResponseBody;
 use crate::route::preference::agent_id;
 
 /// Runs the response hooks of the plugins that saw the request.

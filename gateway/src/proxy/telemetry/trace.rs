@@ -9,8 +9,8 @@ use pingora_error::Result;
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
-use super::context::RequestContext;
 use crate::downstream::head::forwarded;
+use crate::proxy::context::RequestContext;
 use crate::route::{Kind, Target};
 
 /// Starts the request's span if it is sampled, and sets `traceparent` for every later hop.

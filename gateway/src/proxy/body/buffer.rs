@@ -10,7 +10,7 @@ use pingora_error::Result;
 use tokio::task::unconstrained;
 use tokio::time::timeout;
 
-use super::forward::response_body::{BodyError, COALESCED_CHUNK, ResponseBody};
+use super::response::{BodyError, COALESCED_CHUNK, ResponseBody};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 
@@ -18,7 +18,7 @@ use crate::downstream::exchange::BodyChunk;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the transforms, or else reads from the client. Cancel safe.
-pub(super) async fn advance_request(
+pub(in crate::proxy) async fn advance_request(
     body: &mut BodyStream,
     client: &Client,
     idle_timeout: Option<Duration>,
@@ -56,7 +56,7 @@ pub(super) async fn advance_request(
 
 /// Reads a request body until it is complete or more than `max` bytes are ready. `limit` bounds the bytes from the
 /// client, of which a transform may keep none.
-pub(super) async fn fill_request(
+pub(in crate::proxy) async fn fill_request(
     body: &mut BodyStream,
     client: &Client,
     (max, limit): (usize, Option<u64>),
@@ -73,7 +73,7 @@ pub(super) async fn fill_request(
 }
 
 /// Applies the policy's `max_body` to what the client has sent.
-pub(super) fn check_received(body: &BodyStream, limit: Option<u64>) -> Result<()> {
+pub(in crate::proxy) fn check_received(body: &BodyStream, limit: Option<u64>) -> Result<()> {
     if limit.is_some_and(|limit| body.received() > limit) {
         Err(Failure::BodyTooLarge.into_error())
     } else {
@@ -82,7 +82,7 @@ pub(super) fn check_received(body: &BodyStream, limit: Option<u64>) -> Result<()
 }
 
 /// Like [`fill_request`], for a response.
-pub(super) async fn fill_response(body: &mut ResponseBody, max: usize) -> Result<(), Failure> {
+pub(in crate::proxy) async fn fill_response(body: &mut ResponseBody, max: usize) -> Result<(), Failure> {
     let fill = async {
         while !body.chain().is_complete() && body.chain().ready().len() <= max {
             body.advance().await.map_err(|error| match error {

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use http::{Version, header};
+use piko_policy::Decision;
 use piko_telemetry::access_line;
 use piko_telemetry::access_log::{AccessLog, Field, ms};
 use piko_telemetry::traces::Context;
 use piko_wire::headers;
 use pingora_proxy::Session;
 
-use super::context::RequestContext;
 use crate::downstream::head::forwarded;
 use crate::downstream::head::parse::{TcpEncoding, Upgrade};
 use crate::downstream::raw::PublicEndpoint;
+use crate::proxy::context::RequestContext;
 use crate::route::Kind;
-use piko_policy::Decision;
 
 /// Logs one request. `status` is 0 if no response was sent; a client disconnect is then logged as 499, as in NGINX.
 /// `failure` is the error code of a response that a node or agent generated.

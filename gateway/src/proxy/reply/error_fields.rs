@@ -7,8 +7,8 @@ use piko_policy::{CustomDomains as _, Failure};
 use piko_wire::headers;
 use pingora_http::RequestHeader;
 
-use super::context::RequestContext;
 use crate::downstream::head::parse::Upgrade;
+use crate::proxy::context::RequestContext;
 use crate::snapshot::Snapshot;
 
 /// A longer host is no DNS name with a port (RFC 1035, section 2.3.4).

@@ -6,12 +6,12 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::HeaderMap;
 use piko_body::{BodyStream, FilterError, MAX_CHUNK};
+use piko_policy::Failure;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver, StallWatch};
 use piko_wire::headers;
 use tokio::time::timeout;
 
 use crate::route::transport::is_graceful_end;
-use piko_policy::Failure;
 
 /// Chunks below this many bytes are coalesced with others that are ready.
 pub(crate) const SMALL_CHUNK: usize = 1 << 10;
