@@ -1,4 +1,4 @@
-//! The task that keeps a node's document in step with its source, and puts it into effect.
+//! The steps that keep a node's document in sync with its source and put it into effect. `node::polling` runs them.
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -21,7 +21,6 @@ use crate::dynamic::{Document, Overlay};
 use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
 use crate::replicated::{LinkedPeers, Replicator};
-use crate::snapshot::Current;
 
 /// Maximum interval between polls while the node is not ready.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
@@ -35,7 +34,8 @@ pub(crate) trait Publisher: Send + Sync {
 
 /// The node components that a dynamic source uses.
 pub(crate) struct DynamicParts {
-    pub(crate) snapshot: Current,
+    /// Returns the overlay that is in effect at the time of the call.
+    pub(crate) current_overlay: Box<dyn Fn() -> Arc<Overlay> + Send + Sync>,
     pub(crate) loader: Arc<PolicyLoader>,
     pub(crate) store: Arc<StoreHandle>,
     pub(crate) peers: Arc<LinkedPeers>,
@@ -47,7 +47,8 @@ pub(crate) struct Dynamic {
     pub(super) parts: DynamicParts,
     /// Held from a read of the source until its result is in effect.
     pub(super) copy: Mutex<LocalCopy>,
-    pub(super) uses_store: bool,
+    /// Whether the source is the store, rather than a URL.
+    pub(crate) uses_store: bool,
     /// The admin port's. Workers only wait for it.
     pub(super) runtime: Handle,
     /// Weak, because it holds the ports, and they hold this.
@@ -60,7 +61,7 @@ pub(crate) struct Dynamic {
 
 impl Dynamic {
     pub(crate) fn new(copy: LocalCopy, parts: DynamicParts) -> Arc<Dynamic> {
-        let uses_store = parts.snapshot.load().config.dynamic.store;
+        let uses_store = (parts.current_overlay)().config.dynamic.store;
         Arc::new(Dynamic {
             parts,
             copy: Mutex::new(copy),
@@ -74,47 +75,38 @@ impl Dynamic {
         })
     }
 
-    /// Polls the source. Never returns.
-    pub(crate) async fn run(self: Arc<Self>, publisher: Weak<dyn Publisher>) {
+    /// Reads the source until the first document is in effect. This and all later documents go to `publisher`.
+    pub(crate) async fn load_first(&self, publisher: Weak<dyn Publisher>) {
         self.publisher.get_or_init(|| publisher);
         if self.uses_store {
             self.joined.notified().await;
         }
-        let interval = || self.parts.snapshot.load().config.dynamic.interval.get();
         while !self.start().await {
-            sleep(interval().min(STARTUP_INTERVAL)).await;
-        }
-        let tenants = || self.parts.snapshot.load().guards.tenants.clone();
-        let tenants_changed = Notify::new();
-        let poll = async {
-            loop {
-                let before = tenants();
-                // The error has been logged, and the next poll is the retry.
-                let _ = self
-                    .polls
-                    .run_next(interval(), async { self.sync(&mut *self.copy.lock().await).await })
-                    .await;
-                if !self.uses_store && tenants().differs_from(&before) {
-                    tenants_changed.notify_one();
-                }
-            }
-        };
-        // Until another node polls, it passes this node's requests to the former tenant's agents.
-        let announce = async {
-            loop {
-                tenants_changed.notified().await;
-                peers::sync_all(&self.parts.peers).await;
-            }
-        };
-        tokio::select! {
-            () = poll => {}
-            () = announce => {}
-            () = self.follow_deletions(), if self.uses_store => {}
+            sleep(self.interval().min(STARTUP_INTERVAL)).await;
         }
     }
 
+    /// Waits until the next poll is due, and runs it.
+    pub(crate) async fn poll_when_due(&self) {
+        let poll = async {
+            let mut copy = self.copy.lock().await;
+            self.sync(&mut copy).await
+        };
+        // `sync` has logged any error, and the next poll is the retry.
+        let _ = self.polls.run_next(self.interval(), poll).await;
+    }
+
+    /// Requests that every other node read its source now.
+    pub(crate) async fn notify_peers(&self) {
+        peers::sync_all(&self.parts.peers).await;
+    }
+
+    fn interval(&self) -> Duration {
+        self.overlay().config.dynamic.interval.get()
+    }
+
     /// Reacts to a deletion that this node has missed as soon as its revocation arrives. Never returns.
-    async fn follow_deletions(&self) {
+    pub(crate) async fn follow_deletions(&self) {
         loop {
             let changed = self.parts.revocations.local.changed();
             let mut copy = self.copy.lock().await;
@@ -212,7 +204,7 @@ impl Dynamic {
     }
 
     pub(crate) fn overlay(&self) -> Arc<Overlay> {
-        self.parts.snapshot.load().overlay.clone()
+        (self.parts.current_overlay)()
     }
 
     /// Logs only a change, so that an outage takes two lines.

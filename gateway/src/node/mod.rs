@@ -6,6 +6,7 @@ mod compile;
 mod error;
 mod in_effect;
 mod membership;
+mod polling;
 mod ports;
 pub(crate) mod reload;
 mod reloader;
@@ -183,8 +184,9 @@ impl Node {
         shared.reservations.refresh();
         deletions.save().await;
 
+        let snapshot = shared.snapshot.clone();
         let certificate_parts = CertificateParts {
-            snapshot: shared.snapshot.clone(),
+            policies: Arc::new(move || snapshot.load().policies.clone()),
             reservations: shared.reservations.clone(),
             table: cluster.table(),
             links: shared.routing.links.clone(),
@@ -201,7 +203,7 @@ impl Node {
             Dynamic::new(
                 copy,
                 DynamicParts {
-                    snapshot,
+                    current_overlay: Box::new(move || snapshot.load().overlay.clone()),
                     loader,
                     store: store.clone(),
                     peers,
@@ -297,7 +299,8 @@ impl Node {
             background.stop.clone().run_until_cancelled_owned(reloader.follow_successions()).map(drop),
         );
         if let Some(dynamic) = dynamic {
-            let polling = dynamic.run(Arc::downgrade(&(reloader.clone() as Arc<dyn Publisher>)));
+            let publisher = Arc::downgrade(&(reloader.clone() as Arc<dyn Publisher>));
+            let polling = polling::run(dynamic, publisher, shared.snapshot.clone());
             background.spawn(background.stop.clone().run_until_cancelled_owned(polling).map(drop));
         }
         let node = Node {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use piko_net::tls::ServerTls;
+use piko_policy::PolicySet;
 use piko_policy::share::Tenant;
 use piko_wire::{EndpointKey, Protocol, RouteId};
 use url::Url;
@@ -13,7 +14,6 @@ use crate::config::{
     FORWARD_LABEL, NO_ADDRESS_CERTIFICATES, ProxyConfig, TlsMode, certificate_name, normal_domain,
 };
 use crate::replicated::reservations::Reservations;
-use crate::snapshot::Current;
 
 /// Endpoints of one tenant that get a certificate under its domains. More need a wildcard.
 const MAX_ENDPOINTS: usize = 1000;
@@ -23,6 +23,9 @@ const INVALID: &str = "a certificate's name may have only letters, digits and hy
 const NEEDS_DNS: &str = "a wildcard needs proxy.acme.dns_command or a certificate file";
 const TOO_MANY: &str =
     "too many endpoints for a certificate each; set proxy.acme.dns_command to get a wildcard";
+
+/// Returns the policies that are in effect at the time of the call.
+pub(crate) type CurrentPolicies = Arc<dyn Fn() -> Arc<PolicySet> + Send + Sync>;
 
 /// The names that clients can use, and that no file covers.
 #[derive(Default, PartialEq, Eq)]
@@ -43,7 +46,7 @@ pub(super) struct Names {
     domains: Vec<(String, Vec<String>)>,
     reservations: Arc<Reservations>,
     table: Arc<Table>,
-    snapshot: Current,
+    policies: CurrentPolicies,
     tls: ServerTls,
 }
 
@@ -52,7 +55,7 @@ impl Names {
         config: &ProxyConfig,
         reservations: &Arc<Reservations>,
         table: &Arc<Table>,
-        snapshot: &Current,
+        policies: &CurrentPolicies,
         tls: ServerTls,
     ) -> Names {
         Names {
@@ -62,7 +65,7 @@ impl Names {
             domains: domains(config),
             reservations: reservations.clone(),
             table: table.clone(),
-            snapshot: snapshot.clone(),
+            policies: policies.clone(),
             tls,
         }
     }
@@ -82,7 +85,7 @@ impl Names {
     pub(super) fn current(&self) -> Selection {
         let reservations = self.reservations.table();
         // An order publishes the name in certificate transparency logs. A closed endpoint may turn out to be internal.
-        let policies = self.snapshot.load().policies.clone();
+        let policies = (self.policies)();
         let is_served = |endpoint: &EndpointKey| policies.policy(endpoint).is_reachable();
         let is_passthrough = |tls: &Option<TlsMode>| matches!(tls, Some(TlsMode::Passthrough));
         let mut found = self.own_hosts.clone();

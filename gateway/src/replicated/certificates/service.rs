@@ -16,7 +16,7 @@ use tracing::warn;
 use super::authority::{Authority, Registrar};
 use super::availability::Lookup;
 use super::challenges::Challenges;
-use super::names::Names;
+use super::names::{CurrentPolicies, Names};
 use super::orders::Orders;
 use super::record::now;
 use super::redirect::Redirect;
@@ -35,13 +35,12 @@ use crate::replicated::peers::LinkedPeers;
 use crate::replicated::reservations::Reservations;
 use crate::route::Links;
 use crate::runtime::tasks::Tasks;
-use crate::snapshot::Current;
 
 /// The node components that certificates use.
 pub(crate) struct CertificateParts {
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) table: Arc<Table>,
-    pub(crate) snapshot: Current,
+    pub(crate) policies: CurrentPolicies,
     pub(crate) links: Arc<Links>,
     pub(crate) events: Events,
     pub(crate) registry: Registry,
@@ -105,7 +104,7 @@ impl Certificates {
             config,
             &self.parts.reservations,
             &self.parts.table,
-            &self.parts.snapshot,
+            &self.parts.policies,
             tls.clone(),
         );
         match (prepared.authority, prepared.stored, self.acme.load_full()) {
@@ -133,7 +132,7 @@ impl Certificates {
             config,
             &self.parts.reservations,
             &self.parts.table,
-            &self.parts.snapshot,
+            &self.parts.policies,
             tls.clone(),
         )));
     }
