@@ -43,7 +43,8 @@ mod tests {
     #[test]
     fn assigns_a_group_once() {
         let plugin: AbTest = mock::load(json!({"a": "old", "b": "new", "percent_b": 100})).unwrap();
-        let (first, returning) = (Request::get("/"), Request::get("/").with_header("cookie", "group=a"));
+        let first = Request::get("/");
+        let returning = Request::get("/").with_header("cookie", "group=a");
         plugin.on_request(&first).unwrap();
         plugin.on_request(&returning).unwrap();
         assert_eq!([first.endpoint().unwrap(), returning.endpoint().unwrap()], ["new", "old"]);

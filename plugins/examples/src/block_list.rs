@@ -18,7 +18,9 @@ impl Plugin for BlockList {
     /// Writes to `cache` and not to `self`, because a tick runs in only one of the instances.
     fn on_tick(&self) -> Result<()> {
         let list = fetch::get("list", "").send()?.error_for_status()?.body_text();
-        list.split_whitespace().for_each(|ip| cache::set(ip, "1", TTL));
+        for ip in list.split_whitespace() {
+            cache::set(ip, "1", TTL);
+        }
         Ok(())
     }
 

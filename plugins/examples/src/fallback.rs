@@ -35,7 +35,8 @@ mod tests {
     #[test]
     fn names_the_fallbacks_and_reports_which_responded() {
         let plugin: Fallback = mock::load(json!({"to": ["eu", "us"]})).unwrap();
-        let (request, response) = (Request::get("/"), ResponseHead::new(200).with_endpoint("us"));
+        let request = Request::get("/");
+        let response = ResponseHead::new(200).with_endpoint("us");
         plugin.on_request(&request).unwrap();
         plugin.on_response(&request, &response).unwrap();
         assert_eq!(request.fallbacks(), ["eu", "us"]);

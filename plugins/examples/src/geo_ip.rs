@@ -27,7 +27,8 @@ impl Plugin for GeoIp {
 impl GeoIp {
     /// Searches the file in place, so that instances need no copy of it.
     fn country(&self, ip: IpAddr) -> Result<Option<String>> {
-        let (mut low, mut high) = (0, self.size);
+        let mut low = 0;
+        let mut high = self.size;
         while low < high {
             let middle = low.midpoint(high);
             let window = String::from_utf8(files::read_at("geo", middle, WINDOW)?)?;

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn rewrites_an_event_that_is_split_across_chunks() {
-        let (plugin, request) = (LlmRewrite { model: "b".into() }, Request::post("/"));
+        let plugin = LlmRewrite { model: "b".into() };
+        let request = Request::post("/");
         let response = ResponseHead::new(200).with_header("content-type", "text/event-stream");
         plugin.on_response(&request, &response).unwrap();
         let output =

@@ -50,7 +50,8 @@ impl Plugin for Oidc {
 impl Oidc {
     /// Keeps the login's state in a cookie, so that anonymous clients cannot fill the store.
     fn start_login(&self, request: &Request) -> Response {
-        let (state, verifier) = (random::token(), random::token());
+        let state = random::token();
+        let verifier = random::token();
         let url = format!(
             "{}?response_type=code&scope=openid&client_id={}&redirect_uri={}&state={state}\
              &code_challenge={}&code_challenge_method=S256",
@@ -69,7 +70,8 @@ impl Oidc {
         let [state, verifier, target] = login.split('.').collect::<Vec<_>>()[..] else { return failed() };
         let target = BASE64URL.decode(target).ok().and_then(|target| String::from_utf8(target).ok());
         let target = target.filter(|target| target.starts_with('/') && !target.contains(char::is_control));
-        let (Some(code), Some(target)) = (request.query("code"), target) else { return failed() };
+        let Some(code) = request.query("code") else { return failed() };
+        let Some(target) = target else { return failed() };
         if request.query("state").as_deref() != Some(state) {
             return failed();
         }
@@ -102,7 +104,10 @@ impl Oidc {
         let is_valid = claims["iss"] == self.issuer
             && audiences == [self.client_id.as_str()]
             && claims["exp"].as_u64()? > clock::unix_time().as_secs();
-        claims["sub"].as_str().filter(|_| is_valid).map(str::to_owned)
+        if !is_valid {
+            return None;
+        }
+        claims["sub"].as_str().map(str::to_owned)
     }
 
     fn cookie(&self, name: &str, value: &str, ttl: Duration) -> String {

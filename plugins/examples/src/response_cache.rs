@@ -165,7 +165,9 @@ mod tests {
         let users = |path| {
             [get(path).with_header("x-piko-auth-method", "basic_auth"), get(path).with_claims(&json!({}))]
         };
-        users("/a").iter().for_each(|request| miss(request, &public()));
+        for request in users("/a") {
+            miss(&request, &public());
+        }
         assert_eq!(hit(&get("/a")), None);
         miss(&get("/b"), &public());
         assert_eq!(users("/b").each_ref().map(hit), [None, None]);

@@ -77,7 +77,8 @@ impl RateLimit {
 
     /// Takes one token. The error holds the seconds until one is available.
     fn take(&self, bucket: &str, now_ms: i64, store: &impl Counters) -> Result<(), i64> {
-        let (taken, filled) = (format!("t:{bucket}"), format!("f:{bucket}"));
+        let taken = format!("t:{bucket}");
+        let filled = format!("f:{bucket}");
         let rate = i64::from(self.rate);
         let since = now_ms - store.add(&filled, 0);
         // The instance that advances the timestamp does the refill. A concurrent advance shows in the sum.

@@ -22,7 +22,8 @@ impl Config {
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T> {
         let json: Value = serde_json::from_str(if self.0.is_empty() { "{}" } else { &self.0 })?;
         serde_path_to_error::deserialize(json).map_err(|error| {
-            let (key, reason) = (error.path().to_string(), error.inner().to_string());
+            let key = error.path().to_string();
+            let reason = error.inner().to_string();
             let reason = match reason.rsplit_once(", expected ") {
                 Some((given, wanted)) if !given.starts_with("unknown field") => format!("expected {wanted}"),
                 _ => reason,

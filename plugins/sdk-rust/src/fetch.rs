@@ -10,7 +10,8 @@ use crate::{Response, sys};
 
 /// Starts a request. `path` is appended to the backend's URL: empty, or starting with `/` or `?`.
 pub fn request(backend: &str, method: &str, path: &str) -> Builder {
-    let (method, path) = (method.to_owned(), path.to_owned());
+    let method = method.to_owned();
+    let path = path.to_owned();
     let request = FetchRequest { method, path, headers: Vec::new(), body: Vec::new(), coalesce: false };
     Builder { backend: backend.to_owned(), request }
 }

@@ -84,7 +84,8 @@ pub fn config<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
     let text = if text.is_empty() { "{}" } else { text };
     let json: serde_json::Value = serde_json::from_str(text).map_err(|e| e.to_string())?;
     serde_path_to_error::deserialize(json).map_err(|e| {
-        let (key, why) = (e.path().to_string(), e.inner().to_string());
+        let key = e.path().to_string();
+        let why = e.inner().to_string();
         let why = match why.rsplit_once(", expected ") {
             Some((given, wanted)) if !given.starts_with("unknown field") => format!("expected {wanted}"),
             _ => why,

@@ -74,7 +74,8 @@ impl WebhookSignature {
         }
         let signed =
             self.settings.provider.parse(request).ok_or("the signature is missing or malformed\n")?;
-        let (now, tolerance) = (clock::unix_time().as_secs(), self.settings.tolerance.as_secs());
+        let now = clock::unix_time().as_secs();
+        let tolerance = self.settings.tolerance.as_secs();
         if signed.timestamp.is_some_and(|timestamp| timestamp.abs_diff(now) > tolerance) {
             return Err("the timestamp is outside the tolerance\n");
         }

@@ -63,7 +63,9 @@ impl Provider {
                 // Svix, where the standard comes from, has its own prefix.
                 let prefix = if request.header("webhook-id").is_some() { "webhook" } else { "svix" };
                 let part = |name: &str| request.header(&format!("{prefix}-{name}"));
-                let (id, time, header) = (part("id")?, part("timestamp")?, part("signature")?);
+                let id = part("id")?;
+                let time = part("timestamp")?;
+                let header = part("signature")?;
                 let listed = signatures(&header, ' ', "v1,", |text| BASE64_STANDARD.decode(text).ok());
                 (format!("{id}.{time}."), Some(time.parse().ok()?), listed)
             }

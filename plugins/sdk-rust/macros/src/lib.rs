@@ -41,7 +41,8 @@ fn expand(arguments: &TokenStream, item: TokenStream) -> Result<TokenStream, &'s
 /// have no flag.
 fn hooks(items: TokenStream) -> Result<(String, Vec<String>), &'static str> {
     let tokens = flatten(items);
-    let (mut hooks, mut more) = (String::new(), Vec::new());
+    let mut hooks = String::new();
+    let mut more = Vec::new();
     for pair in tokens.windows(2) {
         match pair {
             [keyword, TokenTree::Ident(name)] if is_ident(keyword, "fn") => {

@@ -51,7 +51,8 @@ pub fn lines(
 pub fn events(
     mut transform: impl FnMut(&Request, Event) -> Result<Vec<u8>>,
 ) -> impl FnMut(&Request, Chunk) -> Result<Vec<u8>> {
-    let (mut held, mut follows_cr) = (Vec::new(), false);
+    let mut held = Vec::new();
+    let mut follows_cr = false;
     move |request, chunk| {
         let mut output = Vec::new();
         let parts = chunk.data.split_inclusive(|byte| matches!(byte, b'\r' | b'\n'));

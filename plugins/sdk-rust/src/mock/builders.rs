@@ -77,7 +77,10 @@ impl Request<'static> {
 
     /// Makes this an HTTPS request with a server name.
     pub fn with_tls(self, sni: &str) -> Self {
-        self.with(|request| (request.scheme, request.sni) = ("https".into(), Some(sni.into())))
+        self.with(|request| {
+            request.scheme = "https".into();
+            request.sni = Some(sni.into());
+        })
     }
 
     /// Sets a verified client certificate.

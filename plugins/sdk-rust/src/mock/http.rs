@@ -169,7 +169,9 @@ impl Request {
 
     pub fn set_fallbacks(&self, ids: &[String], _any_method: bool) -> Edit {
         ensure(ids.len() <= 4, Kind::TooLarge)?;
-        ids.iter().try_for_each(|id| check_endpoint(id))?;
+        for id in ids {
+            check_endpoint(id)?;
+        }
         self.0.borrow_mut().fallbacks = ids.to_vec();
         Ok(())
     }

@@ -215,7 +215,8 @@ pub mod counters {
     use crate::bindings::piko::plugin::counters::Count;
 
     pub fn add(key: &str, delta: u64, window_ms: u64) -> Result<Count, crate::kv::ErrorKind> {
-        let (now, window_ms) = (super::clock::wall_ms(), window_ms.max(1));
+        let now = super::clock::wall_ms();
+        let window_ms = window_ms.max(1);
         let reset_ms = window_ms - now % window_ms;
         let key = format!("{key}\0{window_ms}\0{}", now / window_ms);
         let value = super::kv::increment(&key, delta.try_into().unwrap_or(i64::MAX), Some(reset_ms))?;

@@ -45,14 +45,16 @@ impl Fields {
 
     /// Replaces all values of the header.
     pub fn set_header(&self, name: &str, value: &[u8]) -> Result<(), EditError> {
-        let (name, value) = (checked(name)?, field(value)?);
+        let name = checked(name)?;
+        let value = field(value)?;
         self.0.borrow_mut().insert(name, value);
         Ok(())
     }
 
     /// Appends a value.
     pub fn append_header(&self, name: &str, value: &[u8]) -> Result<(), EditError> {
-        let (name, value) = (checked(name)?, field(value)?);
+        let name = checked(name)?;
+        let value = field(value)?;
         self.0.borrow_mut().append(name, value);
         Ok(())
     }

@@ -50,7 +50,9 @@ fn node<T>(ask: impl FnOnce(&mut Node) -> T) -> T {
 pub fn endpoints(names: &[&str]) {
     node(|node| {
         node.endpoints.clear();
-        names.iter().for_each(|name| *node.endpoints.entry((*name).into()).or_default() += 1);
+        for name in names {
+            *node.endpoints.entry((*name).into()).or_default() += 1;
+        }
     });
 }
 

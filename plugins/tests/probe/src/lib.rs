@@ -122,7 +122,8 @@ impl hooks::complete_hook::Guest for Probe {
     fn on_complete(req: &Request, completion: Completion) -> Result<(), String> {
         let Some(tag) = req.header("x-tag") else { return Ok(()) };
         let Completion { status, error, bytes_in, bytes_out, .. } = completion;
-        let (tag, error) = (text(&tag), error.as_deref().unwrap_or("none"));
+        let tag = text(&tag);
+        let error = error.as_deref().unwrap_or("none");
         let observed = text(&req.state("observed").unwrap_or_default());
         let line =
             format!("completed {tag}: {status} {error} in={bytes_in} out={bytes_out} observed={observed}");

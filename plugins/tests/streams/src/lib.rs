@@ -24,7 +24,8 @@ fn spin(duration: Duration) {
 }
 
 fn transform(action: String) -> impl FnMut(&Request, Chunk) -> Result<Vec<u8>> {
-    let (mut held, mut seen) = (Vec::new(), 0);
+    let mut held = Vec::new();
+    let mut seen = 0;
     move |request, Chunk { data, end, .. }| {
         seen += data.len();
         let is_marked = || data.contains(&b'!');
@@ -135,7 +136,8 @@ impl Plugin for Streams {
                 response.set_header("x-edit", response.set_status(status.parse()?).is_ok().to_string())?
             }
         }
-        let (code, credentials) = (response.error_code(), request.header("authorization"));
+        let code = response.error_code();
+        let credentials = request.header("authorization");
         Ok(response.set_body(format!(
             "{code:?} {:?} {credentials:?} {}",
             request.endpoint(),
