@@ -1,36 +1,29 @@
 //! The upstream port, where agents open tunnels and register listeners.
+//!
+//! The folders are listed in the order of a tunnel's life, and each imports only from those below it.
+//!
+//! - `port` accepts connections, and dispatches their handshakes. Start there.
+//! - `resume` moves a tunnel to a new connection, and `yamux` serves the agents of Go Piko.
+//! - `handshake` has the steps that all handshakes share.
+//! - `session` runs a tunnel and its lanes after the 101.
+//! - `control` handles the messages on a tunnel's control stream, which register its listeners.
+//! - `state` is what all connections of the port share.
+//! - `inventory` lists the open tunnels.
+//! - `agent` describes an authenticated agent.
 
-mod admit;
-mod advertise;
 mod agent;
-mod bundle;
-mod changes;
-mod cluster_size;
-mod grant;
-mod handover;
+mod control;
 mod handshake;
-mod lanes;
-mod outage;
-mod pacing;
-mod park;
-mod rebalance;
-mod record;
-mod reloads;
-mod renew;
-pub(crate) mod replaced;
-mod reports;
+mod inventory;
+mod port;
 mod resume;
-mod serve;
-mod shared;
-pub(crate) mod siblings;
-mod suspended;
+mod session;
+mod state;
 mod timer;
-mod traffic;
-mod tunnel;
-mod tunnels;
 mod yamux;
 
+pub(crate) use control::siblings;
+pub(crate) use inventory::{Tunnels, replaced};
+pub(crate) use port::{AgentHandoff, UpstreamParts, UpstreamPort};
 pub(crate) use resume::serve_relayed;
-pub(crate) use serve::{AgentHandoff, UpstreamParts, UpstreamPort};
-pub(crate) use shared::UpstreamOptions;
-pub(crate) use tunnels::Tunnels;
+pub(crate) use state::UpstreamOptions;

@@ -13,7 +13,7 @@ use piko_tunnel::resume::handshake::ResumeRequest;
 use super::owner::{Permitted, ResumeAttempt, rejection};
 use super::relay::TunnelRelay;
 use crate::upstream::handshake::{Rejection, occupy, raw, refuse_if_draining, verify};
-use crate::upstream::shared::Shared;
+use crate::upstream::state::Shared;
 
 enum Owner {
     Local(Permitted),

@@ -16,9 +16,8 @@ use tracing::debug;
 use crate::snapshot::Current;
 use crate::upstream::agent::Agent;
 use crate::upstream::handshake::Rejection;
-use crate::upstream::record::Resumption;
-use crate::upstream::shared::Shared;
-use crate::upstream::tunnels::Tunnels;
+use crate::upstream::inventory::{Resumption, Tunnels};
+use crate::upstream::state::Shared;
 
 /// Issues a ticket for a new tunnel or lane, if both ends support resumption.
 pub(in crate::upstream) async fn greet(

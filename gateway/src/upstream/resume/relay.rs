@@ -20,8 +20,8 @@ use crate::peer::query::{PREFIX, RESUME_PATH};
 use crate::route::InFlight;
 use crate::snapshot::Current;
 use crate::upstream::handshake::Rejection;
-use crate::upstream::shared::Shared;
-use crate::upstream::tunnels::Tunnels;
+use crate::upstream::inventory::Tunnels;
+use crate::upstream::state::Shared;
 
 /// What the relaying node has established: `PRINCIPAL ADDRESS`. The token does not cross the link.
 const AGENT: HeaderName = HeaderName::from_static("x-piko-agent");

@@ -16,11 +16,12 @@ use piko_tunnel::session::node;
 use piko_wire::{EndpointId, EndpointKey};
 use piko_yamux::Bridge;
 
-use super::listener::{self, Listener};
+use super::listener;
+use super::listener::Listener;
 use super::tunnel::Tunnel;
 use crate::upstream::agent::Agent;
 use crate::upstream::handshake::{Rejection, authenticate, occupy, raw};
-use crate::upstream::shared::Shared;
+use crate::upstream::state::Shared;
 
 /// Registers the listener, starts its tunnel and returns the headers of the 101.
 pub(in crate::upstream) async fn accept(

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::listener::{Listener, Routing};
 use crate::upstream::agent::Agent;
-use crate::upstream::shared::Shared;
+use crate::upstream::state::Shared;
 
 /// How long new requests are held back to let the tunnel become idle. It leaves the agent time to reconnect within the
 /// default `proxy.endpoint_grace`, for which those requests wait.

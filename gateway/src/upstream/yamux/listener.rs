@@ -16,10 +16,9 @@ use crate::replicated::reservations::ReservationRequest;
 use crate::route::registry::{ListenerOptions, Registration};
 use crate::route::target::Target;
 use crate::route::upstream::LAST_RESORT;
-use crate::upstream::admit::{Listen, on_listen};
-use crate::upstream::agent::Agent;
+use crate::upstream::agent::{Agent, Listen, on_listen};
 use crate::upstream::handshake::Rejection;
-use crate::upstream::shared::Shared;
+use crate::upstream::state::Shared;
 use piko_policy::Served;
 
 /// Delay before a failed `on-listen` is called again for an open tunnel.

@@ -15,9 +15,10 @@ use tokio::task::JoinHandle;
 use tracing::info;
 
 use super::drain::serve_until_idle;
-use super::listener::{self, Listener};
+use super::listener;
+use super::listener::Listener;
 use crate::upstream::agent::Agent;
-use crate::upstream::shared::Shared;
+use crate::upstream::state::Shared;
 use crate::upstream::timer::sleep;
 
 /// The node's end of the in-memory session, and the task at its other end.

@@ -1,0 +1,85 @@
+//! The record of one tunnel, with its lanes.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+use piko_tunnel::liveness::line::Line;
+use piko_tunnel::liveness::state::{CloseReason, Role};
+use piko_tunnel::resume::ResumeHandle;
+
+use crate::route::target::Target;
+use crate::upstream::agent::Agent;
+
+/// The secret of a connection's ticket, and the stream that it resumes.
+pub(crate) type Resumption = ([u8; 16], ResumeHandle);
+
+pub(crate) struct Tunnel {
+    pub(crate) agent: Arc<Agent>,
+    pub(crate) target: Arc<Target>,
+    listeners: AtomicUsize,
+    /// The tunnel's own, and those of its lanes, which may outlive it. A Go agent's is not listed.
+    pub(crate) connections: Mutex<Vec<Arc<Connection>>>,
+}
+
+pub(crate) struct Connection {
+    pub(crate) line: Arc<Line>,
+    /// The agent's address at its first handshake.
+    pub(crate) from: IpAddr,
+    pub(crate) resumption: Option<Resumption>,
+}
+
+impl Connection {
+    pub(crate) fn handle(&self) -> Option<&ResumeHandle> {
+        self.resumption.as_ref().map(|(_, handle)| handle)
+    }
+}
+
+impl Tunnel {
+    pub(crate) fn new(agent: Arc<Agent>, target: Arc<Target>) -> Tunnel {
+        Tunnel { agent, target, listeners: AtomicUsize::new(0), connections: Mutex::default() }
+    }
+
+    /// The tunnel's link and role.
+    pub(crate) fn line(&self) -> &Line {
+        self.target.line()
+    }
+
+    pub(crate) fn listeners(&self) -> usize {
+        self.listeners.load(Relaxed)
+    }
+
+    pub(crate) fn set_listeners(&self, count: usize) {
+        self.listeners.store(count, Relaxed);
+    }
+
+    /// Whether no stream is open, and none has left data behind.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.target.inflight() == 0
+            && !self.connections.lock().iter().any(|connection| connection.line.has_undelivered())
+    }
+
+    /// Whether the registry has no upstreams for it, although it is suspended or still has streams.
+    pub(crate) fn is_unrouted(&self) -> bool {
+        self.line().is_suspended()
+            || self.listeners() == 0 && self.target.inflight() > 0 && !self.connections.lock().is_empty()
+    }
+
+    /// Drains the tunnel, or closes it if it is suspended.
+    pub(crate) fn kick(&self) {
+        if self.line().is_suspended() {
+            self.abort(CloseReason::Kicked)
+        } else {
+            self.line().advance(Role::Leaving)
+        }
+    }
+
+    /// Closes the tunnel and its lanes at once, instead of letting their streams finish.
+    pub(crate) fn abort(&self, reason: CloseReason) {
+        self.line().close(reason);
+        for connection in self.connections.lock().iter() {
+            connection.line.close(reason);
+        }
+    }
+}

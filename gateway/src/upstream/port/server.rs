@@ -1,0 +1,418 @@
+//! Agent handshake: HTTP/1.1 up to the 101 response, or an HTTP error on rejection.
+
+use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use piko_net::limiter::StateHandle;
+use piko_net::tls::VerifiedClient;
+use piko_net::{AcceptedConnection, ConnLimits, Port, Reason};
+use piko_tunnel::agent_info::AgentInfo;
+use piko_tunnel::control::NOT_PERMITTED;
+use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, YAMUX_PATH};
+use piko_tunnel::io::Io;
+use piko_tunnel::limits;
+use piko_tunnel::resume::handshake::{RESUMABLE, RESUME, STARTED};
+use piko_wire::headers;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tracing::debug;
+
+use super::rebalance;
+use crate::cluster::Table;
+use crate::events::Events;
+use crate::metrics::Metrics;
+use crate::route::registry::Registry;
+use crate::route::target::Targets;
+use crate::route::{Links, Router};
+use crate::runtime::tls::Acceptor;
+use crate::snapshot::Current;
+use crate::upstream::agent::Agent;
+use crate::upstream::control::siblings;
+use crate::upstream::handshake::{Rejection, authenticate, occupy, pacing, park, raw};
+use crate::upstream::inventory::Reporter;
+use crate::upstream::session::{Lane, LaneRejection, primary};
+use crate::upstream::state::{Shared, UpstreamOptions, cluster_size};
+use crate::upstream::{resume, yamux};
+
+/// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
+/// the task fits the allocator's 2,560-byte size class.
+const MAX_TUNNEL: usize = 2_448;
+/// How long to wait for aborted tasks to end.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// Agents send their handshake immediately. Until it completes, a full port may evict the connection.
+const LIMITS: ConnLimits = ConnLimits {
+    first_byte: Some(Duration::from_secs(2)),
+    tls: Duration::from_secs(5),
+    head: Some(limits::HANDSHAKE_TIMEOUT),
+    // Applies after a rejection.
+    idle: Some(Duration::from_secs(2)),
+    // Follows from the tunnel's settings.
+    write: None,
+    http: true,
+};
+
+/// The upstream port. Everything it started ends with [`UpstreamPort::stop`].
+pub(crate) struct UpstreamPort {
+    shared: Arc<Shared>,
+    port: Port,
+    /// Rebalancing and the plugin watcher, which run while the port is accepting.
+    background: TaskTracker,
+    accepting: CancellationToken,
+}
+
+/// The node components that the upstream port uses.
+pub(crate) struct UpstreamParts {
+    pub(crate) registry: Arc<Registry>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) table: Arc<Table>,
+    pub(crate) links: Arc<Links>,
+    pub(crate) targets: Arc<Targets>,
+    pub(crate) snapshot: Current,
+    pub(crate) events: Events,
+    pub(crate) metrics: Arc<Metrics>,
+}
+
+impl UpstreamPort {
+    /// Starts everything but the listener.
+    pub(crate) fn start(port: Port, options: UpstreamOptions, parts: UpstreamParts) -> UpstreamPort {
+        let UpstreamParts { registry, router, table, links, targets, snapshot, events, metrics } = parts;
+        let shared = Arc::new(Shared {
+            options,
+            registry,
+            router,
+            targets,
+            snapshot,
+            events,
+            metrics,
+            abort: CancellationToken::new(),
+            tunnels: TaskTracker::new(),
+            replaced: Reporter::new(links.clone()),
+            sibling_queries: tokio::sync::Semaphore::new(siblings::MAX_QUERIES),
+            links,
+            cluster_size: tokio::sync::watch::Sender::new(1),
+            reloads: Arc::default(),
+        });
+        let accepting = CancellationToken::new();
+        let upstream = UpstreamPort { shared, port, background: TaskTracker::new(), accepting };
+        let Shared { options, registry, snapshot, reloads, .. } = &*upstream.shared;
+        let snapshot = snapshot.clone();
+        let reloads = reloads.clone();
+        let stop = upstream.accepting.clone();
+        upstream.background.spawn(async move {
+            stop.run_until_cancelled(reloads.watch_plugins(move || snapshot.load().plugins.current())).await;
+        });
+        let publish = cluster_size::publish(table, upstream.shared.cluster_size.clone());
+        upstream.background.spawn(upstream.accepting.clone().run_until_cancelled_owned(publish));
+        if options.rebalance.threshold > 0.0 {
+            let config = options.rebalance.clone();
+            let stop = upstream.accepting.clone();
+            let tunnels = options.tunnels.clone();
+            let registry = registry.clone();
+            upstream.background.spawn(rebalance::run(
+                config,
+                tunnels,
+                registry,
+                upstream.shared.links.clone(),
+                stop,
+            ));
+        }
+        upstream
+    }
+
+    /// Accepts agents.
+    pub(crate) fn listen(&self, listener: TcpListener) -> std::io::Result<()> {
+        // Tunnels are few and long-lived, so assign them to workers round-robin.
+        let workers = self.shared.options.workers.clone();
+        let shared = self.shared.clone();
+        let next_worker = move |_| workers.next().clone();
+        self.port.accept(listener, &Handle::current(), next_worker, move |accepted| {
+            let shared = shared.clone();
+            async move {
+                let abort = shared.abort.clone();
+                abort.run_until_cancelled(serve_connection(accepted, shared)).await;
+            }
+        })
+    }
+
+    pub(crate) fn handoff(&self) -> AgentHandoff {
+        AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
+    }
+
+    /// Returns the function that applies a new snapshot to the protocols of Go agents.
+    pub(crate) fn reloader(&self) -> Box<dyn Fn() + Send + Sync> {
+        let reloads = self.shared.reloads.clone();
+        Box::new(move || reloads.notify())
+    }
+
+    /// Stops accepting agents and tells connected ones to move to another node.
+    pub(crate) fn drain(&self, grace: Duration) {
+        self.accepting.cancel();
+        self.port.close();
+        self.shared.options.tunnels.drain(grace);
+    }
+
+    /// Waits until all agents have left.
+    pub(crate) async fn drained(&self) {
+        self.shared.tunnels.close();
+        self.shared.tunnels.wait().await;
+    }
+
+    /// Waits until no Go agent depends on this node for its requests.
+    pub(crate) async fn stopped_serving(&self) {
+        self.shared.options.tunnels.stopped_serving().await;
+    }
+
+    /// Closes the remaining tunnels, without waiting for a stalled worker.
+    pub(crate) async fn stop(self) {
+        self.accepting.cancel();
+        self.shared.abort.cancel();
+        self.background.close();
+        self.background.wait().await;
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        self.port.drain(deadline).await;
+        let _ = tokio::time::timeout_at(deadline, self.drained()).await;
+    }
+}
+
+/// Takes over agents that connect through the proxy port.
+#[derive(Clone)]
+pub(crate) struct AgentHandoff {
+    shared: Arc<Shared>,
+    port: Port,
+}
+
+impl AgentHandoff {
+    /// Moves a connection whose TLS handshake has not started to the upstream port, and under its limits.
+    pub(crate) fn adopt(&self, accepted: AcceptedConnection, tls: Acceptor) {
+        let shared = self.shared.clone();
+        let worker = self.shared.options.workers.next().clone();
+        self.port.adopt(accepted, &worker, move |accepted| {
+            let shared = shared.clone();
+            let tls = tls.clone();
+            async move {
+                let abort = shared.abort.clone();
+                abort.run_until_cancelled(serve_handshake(accepted, &tls, shared)).await;
+            }
+        });
+    }
+
+    /// Whether the upstream port still accepts agents.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn is_accepting(&self) -> bool {
+        !self.port.tasks().is_closed()
+    }
+
+    /// Serves a connection that has no socket.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn adopt_simulated(&self, io: impl Io, from: SocketAddr, watch: StateHandle) {
+        // This stands in for the timeouts of `Conn`.
+        let connection = tokio::time::timeout(
+            LIMITS.first_byte.unwrap_or_default(),
+            serve_http(io, from, None, watch, self.shared.clone()),
+        );
+        self.port.tasks().spawn(self.shared.abort.clone().run_until_cancelled_owned(connection));
+    }
+}
+
+async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
+    let is_load_balancer = {
+        let snapshot = shared.snapshot.load();
+        snapshot.config.upstream.proxy_protocol && snapshot.trusted_proxies.contains(accepted.from.ip())
+    };
+    let accepted = if is_load_balancer { accepted.read_proxy_header().await } else { Some(accepted) };
+    let Some(accepted) = accepted else { return };
+    serve_handshake(accepted, &shared.options.tls.clone(), shared).await;
+}
+
+/// Serves HTTP/1.1 until the connection is upgraded or rejected.
+async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: Arc<Shared>) {
+    let (_, accepted_at) = accepted.permit.state();
+    if !pacing::wait_for_turn(accepted_at).await {
+        return accepted.permit.counts().record(Reason::SlowHead, &"too many agents are connecting at once");
+    }
+    let limits = ConnLimits { write: Some(shared.options.tunnel.max_outage()), ..LIMITS };
+    let Some(conn) = tls.open(accepted, limits).await else { return };
+    let addr = conn.from();
+    let watch = conn.watch();
+    let client = tls.client(&conn).map(Arc::new);
+    serve_http(conn, addr, client, watch, shared).await;
+}
+
+async fn serve_http(
+    conn: impl Io,
+    addr: SocketAddr,
+    client: Option<Arc<VerifiedClient>>,
+    watch: StateHandle,
+    shared: Arc<Shared>,
+) {
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        if let Some(client) = &client {
+            request.extensions_mut().insert(client.clone());
+        }
+        let shared = shared.clone();
+        let watch = watch.clone();
+        async move { Ok::<_, std::convert::Infallible>(handle_handshake(request, addr, watch, shared).await) }
+    });
+    let connection = hyper::server::conn::http1::Builder::new()
+        .timer(TokioTimer::new())
+        // `Conn` enforces this timeout.
+        .header_read_timeout(None)
+        .max_buf_size(limits::MAX_HANDSHAKE_HEAD)
+        .serve_connection(TokioIo::new(conn), service)
+        .with_upgrades();
+    if let Err(e) = connection.await {
+        debug!(agent.addr = %addr, error = %e, "agent connection ended before its tunnel");
+    }
+}
+
+/// The response to `piko forward`, which has dialed this port or `proxy.agent_host`.
+fn redirect_client(endpoint: &str, shared: &Shared) -> Rejection {
+    let refusal = handshake::Refusal::NotFound;
+    let snapshot = shared.snapshot.load();
+    let url = endpoint
+        .parse()
+        .ok()
+        .and_then(|key| snapshot.addresses.urls(&key, piko_wire::Protocol::Tcp, &[]).proxy);
+    let target = url.map_or("the proxy port, 8000 by default".into(), |url| format!("--connect.url {url}"));
+    Rejection::new(
+        refusal.status(),
+        refusal.code(),
+        format!("this address is for agents; clients use {target}"),
+    )
+}
+
+async fn handle_handshake(
+    mut request: Request<Incoming>,
+    addr: SocketAddr,
+    watch: StateHandle,
+    shared: Arc<Shared>,
+) -> Response<Full<Bytes>> {
+    let reject = |Rejection { status, code, message }: Rejection| {
+        shared.metrics.upstream.handshake_refused(code);
+        refuse(status, code, &message)
+    };
+    // Only browsers send `Origin`, and a page could listen on an open port that its visitor can reach. A matching `Host`
+    // proves nothing, since DNS rebinding lets the page choose both.
+    if request.headers().contains_key(header::ORIGIN) {
+        return reject(Rejection::new(StatusCode::FORBIDDEN, NOT_PERMITTED, "origin not permitted"));
+    }
+    if request.uri().path().starts_with(YAMUX_PATH) {
+        // Boxed to keep the future of other handshakes small.
+        let accepted = Box::pin(yamux::accept(request, addr, watch, shared.clone())).await;
+        return accepted.map_or_else(reject, switch_protocols);
+    }
+    if let Some(endpoint) = request.uri().path().strip_prefix(handshake::TCP_PATH) {
+        return reject(redirect_client(endpoint, &shared));
+    }
+    let kind = match handshake::requested(&request) {
+        Ok(kind) => kind,
+        Err(refusal) => return reject(Rejection::new(refusal.status(), refusal.code(), refusal.to_string())),
+    };
+    if request.headers().contains_key(RESUME) {
+        let accepted = Box::pin(resume::accept(request, kind, addr, watch, shared.clone())).await;
+        return accepted.map_or_else(reject, switch_protocols);
+    }
+    let admitted = match authenticate(request.headers(), &shared).await {
+        Ok(admitted) => admitted.with_certificate_of(&request),
+        Err(rejection) => return reject(rejection),
+    };
+    shared.replaced.report(
+        request.headers(),
+        &shared.options.node_id,
+        &shared.options.tunnels,
+        &shared.abort,
+    );
+    // Checked after authentication, so that unauthenticated peers cannot probe for node IDs.
+    if handshake::is_known(request.headers(), shared.options.node_id.as_str()) {
+        shared.metrics.upstream.handshake_refused("already_connected");
+        if request.headers().contains_key(PARK) && park::has_other_node(request.headers(), &shared) {
+            return switch_protocols(park::accept(request, kind, &watch, &shared));
+        }
+        return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");
+    }
+    let lane = match Lane::requested(request.headers(), &shared.options.tunnels).transpose() {
+        Ok(lane) => lane,
+        Err(LaneRejection::Unknown) if request.headers().contains_key(PARK) => {
+            return switch_protocols(park::accept(request, kind, &watch, &shared));
+        }
+        Err(rejection) => {
+            let message = "no lane for this worker; the tunnel continues without it";
+            return refuse(StatusCode::CONFLICT, rejection.code(), message);
+        }
+    };
+    if let Err(rejection) = occupy(&watch, &admitted, &shared) {
+        return reject(rejection);
+    }
+    let agent_header = |name| agent_header(request.headers(), name);
+    let agent = Arc::new(Agent {
+        id: agent_header(AGENT_ID).unwrap_or_else(|| addr.to_string()),
+        version: agent_header(AGENT_VERSION),
+        info: AgentInfo::read(request.headers()),
+        can_resume: request.headers().contains_key(RESUMABLE),
+        instance: admitted.instance(request.headers()),
+        ..Agent::new(addr, admitted)
+    });
+    if request.headers().contains_key(STARTED) {
+        shared.replaced.report_start(&agent, &shared.options.tunnels, &shared.abort);
+    }
+    let upgrade = hyper::upgrade::on(&mut request);
+    let mut headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
+    if shared.options.traces {
+        headers.insert(TRACES, HeaderValue::from_static("decided"));
+    }
+    if lane.is_none() {
+        headers.insert(LANES, HeaderValue::from(shared.options.workers.count()));
+        headers.insert(NODES, HeaderValue::from(*shared.cluster_size.borrow()));
+        headers.insert(BUNDLE, agent.bundle.write());
+    }
+    // A separate task, because this one ends as soon as hyper has sent the 101.
+    let tunnels = shared.tunnels.clone();
+    let tunnel = async move {
+        let upgraded = match upgrade.await {
+            Ok(upgraded) => upgraded,
+            Err(e) => return debug!(agent.addr = %agent.addr, error = %e, "agent left during its upgrade"),
+        };
+        let io = raw(upgraded, kind, &shared.options.tunnel).await;
+        let Some((io, resumption)) = resume::greet(io, &agent, &shared).await else { return };
+        match lane {
+            Some(lane) => lane.run(io, agent.addr, resumption, &shared).await,
+            None => primary::run(io, &agent, resumption, &shared).await,
+        }
+    };
+    debug_assert!(size_of_val(&tunnel) <= MAX_TUNNEL, "{} bytes", size_of_val(&tunnel));
+    watch.set_task(tunnels.spawn(tunnel).abort_handle());
+    switch_protocols(headers)
+}
+
+fn switch_protocols(headers: HeaderMap) -> Response<Full<Bytes>> {
+    let mut response = Response::new(Full::default());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    *response.headers_mut() = headers;
+    response
+}
+
+/// Reads a header in which the agent describes itself. The length is limited because the value is stored and logged.
+fn agent_header(headers: &HeaderMap, name: HeaderName) -> Option<String> {
+    let value = headers.get(name)?.to_str().ok()?;
+    (value.len() <= 128).then(|| value.to_owned())
+}
+
+fn refuse(status: StatusCode, code: &'static str, message: &str) -> Response<Full<Bytes>> {
+    let body = serde_json::json!({ "error": message, "code": code }).to_string();
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(header::CONTENT_TYPE, header::HeaderValue::from_static("application/json"));
+    headers.insert(headers::ERROR, header::HeaderValue::from_static(code));
+    headers.insert(header::CONNECTION, header::HeaderValue::from_static("close"));
+    response
+}

@@ -1,0 +1,99 @@
+//! A tunnel's time in suspension.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use piko_tunnel::liveness::lifecycle::{IDLE_RESUME_TIMEOUT, RELEASE_AFTER};
+use piko_tunnel::liveness::state::{CloseReason, Link};
+use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
+
+use crate::replicated::revocation::unix_time;
+use crate::upstream::agent::Agent;
+use crate::upstream::inventory::{Connection, Tunnel, Tunnels};
+use crate::upstream::state::Shared;
+
+/// How often a suspended tunnel's memory is measured.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The memory in bytes of an idle stream and its client's connection.
+const PER_STREAM: u64 = 40 << 10;
+
+/// Reports each suspension, and closes the tunnel if it has nothing to wait for. `connection` is its own.
+pub(super) async fn watch(tunnel: &Tunnel, connection: &Connection, shared: &Shared) -> Infallible {
+    loop {
+        tunnel.line().until_suspended(true).await;
+        // Boxed for the reason given in `timer.rs`.
+        Box::pin(suspension(tunnel, connection, shared)).await;
+    }
+}
+
+async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &Shared) {
+    let agent = &tunnel.agent;
+    let line = tunnel.line();
+    let tunnels = &shared.options.tunnels;
+    info!(agent.addr = %agent.addr, agent.id, streams = tunnel.target.inflight(), "tunnel suspended");
+    let _counted = shared.metrics.upstream.tunnel_suspended();
+    let not_resumed = async {
+        sleep(IDLE_RESUME_TIMEOUT).await;
+        line.until(|line| line.is_disconnected() && tunnel.is_idle()).await;
+    };
+    let drained = async {
+        tunnels.until_draining().await;
+        line.until(|line| line.link().is_down() && tunnel.is_idle()).await;
+    };
+    tokio::select! {
+        () = line.until(|line| line.link().is_up()) => info!(agent.addr = %agent.addr, agent.id, "tunnel recovered"),
+        () = not_resumed => tunnel.abort(CloseReason::NotResumed),
+        () = drained => tunnel.abort(CloseReason::Draining),
+        never = charge(tunnel, tunnels), if !tunnel.is_idle() => match never {},
+        never = release_when_silent(connection, agent, shared) => match never {},
+    }
+}
+
+/// Closes the socket of a silent connection, whose session stays. See [`RELEASE_AFTER`].
+pub(super) async fn release_when_silent(
+    connection: &Connection,
+    agent: &Agent,
+    shared: &Shared,
+) -> Infallible {
+    let is_silent = || matches!(connection.line.link(), Link::Suspended { .. });
+    let until = |silent| connection.line.until(move |_| is_silent() == silent);
+    loop {
+        until(true).await;
+        if Box::pin(timeout(RELEASE_AFTER, until(false))).await.is_err() && !may_outlive_token(agent, shared)
+        {
+            connection.handle().inspect(|handle| handle.release());
+        }
+        until(false).await;
+    }
+}
+
+/// Whether the session may last beyond the expiry of its token, with which the agent could not resume it.
+fn may_outlive_token(agent: &Agent, shared: &Shared) -> bool {
+    let end = (unix_time() + shared.options.tunnel.session_timeout).as_secs();
+    agent.admitted.claims().is_some_and(|claims| claims.remaining().is_none())
+        && agent.token_expires_at().is_some_and(|at| at <= end)
+}
+
+/// Counts the tunnel's buffers against the budget of all that are suspended.
+async fn charge(tunnel: &Tunnel, tunnels: &Tunnels) -> Infallible {
+    let share = tunnels.suspended.enter(tunnel.agent.bundle, &tunnel.agent.admitted.tenant);
+    let traffic = &tunnel.agent.traffic;
+    let sent = traffic.short_stream_bytes();
+    loop {
+        sleep(SAMPLE_INTERVAL).await;
+        let queued = traffic.buffered() + traffic.short_stream_bytes().saturating_sub(sent);
+        let bytes = queued + tunnel.target.inflight() as u64 * PER_STREAM;
+        for evicted in share
+            .set(usize::try_from(bytes).unwrap_or(usize::MAX))
+            .into_iter()
+            .filter_map(|name| tunnels.get(name))
+        {
+            warn!(
+                agent.id = evicted.agent.id,
+                "closing the oldest suspended tunnel: together they exceed their memory budget"
+            );
+            evicted.abort(CloseReason::MemoryBudget);
+        }
+    }
+}
