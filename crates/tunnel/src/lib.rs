@@ -31,6 +31,7 @@ pub mod handshake;
 pub mod io;
 pub mod limits;
 pub mod liveness;
+mod replay_budget;
 pub mod resume;
 pub mod session;
 mod settings;

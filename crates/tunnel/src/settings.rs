@@ -8,7 +8,7 @@ use piko_net::multiplexed::{self, ShortQueue};
 use tokio::io::AsyncWrite;
 use tokio::net::TcpStream;
 
-use crate::resume::ReplayBudget;
+use crate::replay_budget::ReplayBudget;
 use crate::{TunnelConfig, limits};
 
 /// Flow control and liveness settings of a tunnel. Each end uses its own values; they need not match.

@@ -12,5 +12,6 @@ pub(crate) mod simulation;
 mod stream;
 
 pub use machine::{Offsets, ResumeError};
-pub use replay::ReplayBudget;
 pub use stream::ResumeHandle;
+
+pub use crate::replay_budget::ReplayBudget;

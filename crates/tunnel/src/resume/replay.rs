@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
 use crate::flow::payloads::Payloads;
 use crate::limits::{MAX_SHARED_REPLAY, MIN_REPLAY, REPLAY_BUDGET};
+use crate::replay_budget::ReplayBudget;
 
 /// Smaller writes share an allocation.
 const MIN_CHUNK: usize = 128;
@@ -15,10 +16,6 @@ const MIN_CHUNK: usize = 128;
 const MAX_CHUNK: usize = 64 << 10;
 /// The chunks for which an idle tunnel keeps room.
 const IDLE_CHUNKS: usize = 4;
-
-/// The bytes in the replay buffers of one node or agent. See [`REPLAY_BUDGET`].
-#[derive(Debug, Default)]
-pub struct ReplayBudget(AtomicUsize);
 
 pub(super) struct ReplayBuffer {
     /// Each with the stream offset of its first byte.
