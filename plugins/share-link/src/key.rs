@@ -2,8 +2,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use hmac::digest::KeyInit;
-use hmac::{Hmac, Mac};
+use hmac::{Hmac, KeyInit, Mac};
 use piko_plugin_sdk::{Result, Value, crypto, serde_json};
 use sha2::{Sha256, Sha384, Sha512};
 
@@ -78,7 +77,7 @@ impl Key {
 
 /// Checks an HMAC in constant time.
 fn is_authentic<M: Mac + KeyInit>(secret: &[u8], data: &[u8], tag: &[u8]) -> bool {
-    <M as Mac>::new_from_slice(secret).is_ok_and(|mac| mac.chain_update(data).verify_slice(tag).is_ok())
+    M::new_from_slice(secret).is_ok_and(|mac| mac.chain_update(data).verify_slice(tag).is_ok())
 }
 
 fn decode_json(part: &str) -> Option<Value> {

@@ -2,7 +2,7 @@
 //!
 //! Format: `/file?x=1&expires=1767225600&signature=HEX`, with the HMAC-SHA256 of everything before `&signature=`.
 
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use piko_plugin::{Plugin, Request, Verdict, clock, config, plugin, respond};
 use serde::Deserialize;
 use sha2::Sha256;

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _};
 use piko_plugin_sdk::{Request, Result};
 use serde::Deserialize;
 use sha2::Sha256;
