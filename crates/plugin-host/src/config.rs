@@ -1,5 +1,7 @@
 //! One entry of `plugins:` in a node's configuration.
 
+pub(crate) mod grants;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -8,10 +10,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_yaml::Value;
 
+use crate::builtin::Builtin;
+use crate::config::grants::{BackendConfig, SecretConfig};
 use crate::contract::overlay::MAX_BODY;
-use crate::grants::config::{BackendConfig, SecretConfig};
 use crate::limits::{MAX_CONFIGURED, MAX_INSTANCES, MAX_MEMORY, MAX_PLUGINS, MAX_TIMEOUT, MAX_WAITING};
-use crate::load::builtin::Builtin;
 use crate::remote::Remote;
 
 /// A plugin.

@@ -9,6 +9,7 @@
 //! The crate is independent of Pingora and the cluster: the node supplies heads and a [`Directory`], and applies the
 //! edits, which [`RequestHooks`] append to its log. No other crate depends on wasmtime.
 
+mod builtin;
 mod call;
 mod chain;
 mod config;
@@ -29,9 +30,11 @@ mod node;
 mod remote;
 mod version;
 
+pub use builtin::{BUILTINS, Builtin, UnknownBuiltin};
 pub use call::failure::PluginError;
 pub use call::subject::{Fallbacks, Retryable};
 pub use chain::{Chain, ListenOutcome};
+pub use config::grants::{BackendConfig, SecretConfig};
 pub use config::{Isolation, KvScope, OnError, PluginConfig};
 pub use contract::head::{
     Certificate, Completion, Generation, Listener, Protocol, RequestHead, ResponseHead, TlsInfo,
@@ -47,12 +50,10 @@ pub use exchange::{
     Authentication, BodyError, Checkpoint, Checkpoints, Exchange, ForeignSecret, Outcome, ReadBody,
     RequestHooks, Response, Restart, Retries, Retry, Rewrite, SavedAttempt,
 };
-pub use grants::config::{BackendConfig, SecretConfig};
 pub use host::auth_methods::AuthMethods;
 pub use host::status::PluginStatus;
 pub use host::{Host, HostError, HostOptions, ReloadCounts, When};
 pub use inspect::{ComponentInfo, default_cache, inspect};
-pub use load::builtin::{BUILTINS, Builtin, UnknownBuiltin};
 pub use load::component::LoadError;
 pub use node::directory::{Directory, SendError, UpstreamIds};
 pub use node::time::Clock;

@@ -5,3 +5,4 @@ pub(crate) mod store;
 pub(crate) mod subject;
 pub(crate) mod wait;
 pub(crate) mod wasi;
+mod wasi_state;

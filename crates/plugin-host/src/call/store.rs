@@ -9,7 +9,7 @@ use wasmtime::ResourceLimiter;
 
 use crate::call::subject::Subject;
 use crate::call::wait::{LimitExceeded, WaitLimits, Waits};
-use crate::call::wasi::state::WasiState;
+use crate::call::wasi_state::WasiState;
 use crate::config::KvScope;
 use crate::contract::overlay::HOSTCALL_OVERHEAD;
 use crate::cpu::clock::CallClock;

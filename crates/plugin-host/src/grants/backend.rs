@@ -13,7 +13,7 @@ use tracing::warn;
 use url::Url;
 
 use super::coalesce::{Digest, Fetched};
-use super::config::BackendConfig;
+use crate::config::grants::BackendConfig;
 use crate::contract::bindings::api::fetch::{FetchError, FetchRequest};
 use crate::contract::head::Generation;
 use crate::contract::overlay::{MAX_BODY, checked_headers};

@@ -3,7 +3,6 @@
 
 pub(crate) mod backend;
 pub(crate) mod coalesce;
-pub(crate) mod config;
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -13,9 +12,9 @@ use std::sync::Arc;
 use backend::Backend;
 use bytes::Bytes;
 use coalesce::Flights;
-use config::SecretConfig;
 
 use crate::config::PluginConfig;
+use crate::config::grants::SecretConfig;
 use crate::contract::head::RequestHead;
 use crate::node::memo::Memo;
 use crate::node::shared::Shared;

@@ -4,10 +4,10 @@ use sha2::{Digest as _, Sha256};
 use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, ComponentExportIndex, InstancePre};
 
+use crate::builtin::UnknownBuiltin;
 use crate::call::store::State;
 use crate::call::wasi;
 use crate::contract::hooks::Hook;
-use crate::load::builtin::UnknownBuiltin;
 use crate::load::cache::Cache;
 use crate::load::engine::Runtime;
 use crate::remote::RemoteError;

@@ -8,7 +8,7 @@ use http::header::AUTHORIZATION;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::builtin::{BUILTINS, Builtin};
+use crate::builtin::{BUILTINS, Builtin};
 use crate::config::PluginConfig;
 
 const API_KEY_DEFAULT_KEY: &str = "x-api-key";

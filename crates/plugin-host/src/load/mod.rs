@@ -1,6 +1,5 @@
 //! Reading, validating, compiling and caching components.
 
-pub(crate) mod builtin;
 #[cfg_attr(not(unix), path = "no_cache.rs")]
 pub(crate) mod cache;
 pub(crate) mod component;

@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::path::Path;
 
+use crate::builtin::Builtin;
 use crate::config::PluginConfig;
-use crate::load::builtin::Builtin;
 use crate::load::cache::Cache;
 use crate::load::component::{LoadError, MAX_FILE};
 use crate::remote::Remote;

@@ -4,9 +4,9 @@ use rand::RngCore as _;
 use wasmtime::component::{ComponentType, LinkerInstance, Lower, Resource};
 use wasmtime::{StoreContextMut, format_err};
 
-use super::state::{Handle, Kind};
 use super::{output, timers};
 use crate::call::store::State;
+use crate::call::wasi_state::{Handle, Kind};
 use crate::contract::bindings::api::clock::Host as _;
 
 /// Maximum random bytes per call.

@@ -6,15 +6,14 @@
 
 mod functions;
 mod output;
-pub(crate) mod state;
 mod timers;
 
 use wasmtime::component::types::ComponentItem;
 use wasmtime::component::{Component, Linker, ResourceType};
 
 use crate::call::store::State;
+use crate::call::wasi_state::Handle;
 pub(crate) use output::{flush, take_stderr};
-use state::Handle;
 
 /// WASI packages that a plugin may import.
 pub(crate) const PACKAGES: [&str; 6] = ["cli", "clocks", "filesystem", "io", "random", "sockets"];

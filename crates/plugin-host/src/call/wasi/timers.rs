@@ -5,8 +5,8 @@ use std::time::Duration;
 use wasmtime::StoreContextMut;
 use wasmtime::component::{LinkerInstance, Resource};
 
-use super::state::Handle;
 use crate::call::store::State;
+use crate::call::wasi_state::Handle;
 
 type Store<'a> = StoreContextMut<'a, State>;
 type Pollable = Resource<Handle>;

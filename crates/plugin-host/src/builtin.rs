@@ -24,7 +24,7 @@ macro_rules! builtin {
             name: $name,
             summary: $summary,
             example: $example,
-            component: include_bytes!(concat!("../../../../plugins/dist/", $name, ".wasm")),
+            component: include_bytes!(concat!("../../../plugins/dist/", $name, ".wasm")),
         }
     };
 }
