@@ -1,6 +1,9 @@
-//! Signal handling. The first SIGTERM or SIGINT starts a graceful shutdown, and the second exits immediately. SIGHUP
-//! reloads a node or an agent's file, and a closed terminal gracefully stops all but a node. The Windows equivalents are Ctrl+C or closing the window, and
-//! Ctrl+Break.
+//! Signal handling.
+//!
+//! The first SIGTERM or SIGINT starts a graceful shutdown, and the second exits immediately. SIGHUP reloads the
+//! configuration file of a node or an agent. A closed terminal gracefully stops any process but a node.
+//!
+//! On Windows, Ctrl+C and closing the window stand for SIGINT and SIGTERM, and Ctrl+Break stands for SIGHUP.
 
 use std::io::{IsTerminal as _, stderr, stdin, stdout};
 use std::sync::Arc;
@@ -19,45 +22,60 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+/// A listener for SIGHUP, as [`hangup`] returns it.
+#[cfg(unix)]
+pub(crate) type Hangup = tokio::signal::unix::Signal;
+#[cfg(windows)]
+pub(crate) type Hangup = tokio::signal::windows::CtrlBreak;
+
 #[cfg(windows)]
 fn has_terminal() -> bool {
     true
 }
 
-/// A shell sends SIGHUP to its jobs just before it exits, which takes their terminal away.
+/// The time to wait after SIGHUP before checking whether the terminal has closed. A shell sends SIGHUP to its jobs just
+/// before it exits, which takes their terminal away.
 const TERMINAL_CLOSE_DELAY: Duration = Duration::from_millis(200);
 
 /// Shutdown signals as cancellation tokens.
 #[derive(Debug, Clone)]
 pub(crate) struct Shutdown {
-    /// Canceled by the first signal: shut down gracefully.
+    /// The token that the first signal cancels, to shut down gracefully.
     pub(crate) first: CancellationToken,
-    /// Canceled by the second signal: exit immediately.
+    /// The token that the second signal cancels, to exit immediately.
     pub(crate) second: CancellationToken,
+}
+
+/// The action on SIGHUP of a process that cannot reload.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnHangup {
+    ShutDown,
+    Warn,
 }
 
 impl Shutdown {
     /// Also shuts down gracefully when the terminal closes (SIGHUP). Without a terminal, SIGHUP is a reload request,
-    /// which is logged and ignored. Not for nodes, which do reload.
+    /// which is logged and ignored. A node does not use this method, because it can reload.
     pub(crate) fn or_hangup(self) -> Shutdown {
-        self.on_hangup(has_terminal())
+        self.on_hangup(if has_terminal() { OnHangup::ShutDown } else { OnHangup::Warn })
     }
 
     /// Also shuts down gracefully on any SIGHUP, with which ssh ends its `ProxyCommand`.
     pub(crate) fn or_any_hangup(self) -> Shutdown {
-        self.on_hangup(true)
+        self.on_hangup(OnHangup::ShutDown)
     }
 
-    fn on_hangup(self, shuts_down: bool) -> Shutdown {
+    fn on_hangup(self, action: OnHangup) -> Shutdown {
         if !outlives_terminal()
             && let Ok(mut hangup) = hangup()
         {
             let first = self.first.clone();
             tokio::spawn(async move {
                 while hangup.recv().await.is_some() {
-                    if shuts_down {
-                        // Stop listening: both the kernel and the shell may send it.
-                        return first.cancel();
+                    if action == OnHangup::ShutDown {
+                        // The task stops listening, because both the kernel and the shell may send the signal.
+                        first.cancel();
+                        return;
                     }
                     tracing::warn!(
                         "ignoring SIGHUP: only a configuration file of a node or agent can be reloaded; restart this process to \
@@ -69,7 +87,8 @@ impl Shutdown {
         self
     }
 
-    /// Like [`Shutdown::or_hangup`], but every other SIGHUP is a reload request. Those during a reload count as one.
+    /// Also shuts down gracefully when the terminal closes, and reports any SIGHUP with another cause as a reload
+    /// request. Requests that arrive during a reload count as one.
     pub(crate) fn with_reloads(self) -> (Shutdown, Arc<Notify>) {
         let first = self.first.clone();
         let requests = Arc::new(Notify::new());
@@ -81,7 +100,8 @@ impl Shutdown {
                     if at_terminal {
                         sleep(TERMINAL_CLOSE_DELAY).await;
                         if !has_terminal() {
-                            return first.cancel();
+                            first.cancel();
+                            return;
                         }
                     }
                     notify.notify_one();
@@ -94,13 +114,13 @@ impl Shutdown {
 
 /// Whether the process was started with SIGHUP ignored, as by `nohup`. Installing a handler would undo that.
 fn outlives_terminal() -> bool {
-    // A hexadecimal mask whose lowest bit is SIGHUP (proc_pid_status(5)).
+    // `SigIgn` is a hexadecimal mask whose lowest bit is SIGHUP (proc_pid_status(5)).
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     match ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
         Some(mask) => mask & 1 == 1,
         // Without /proc, rely on `nohup` leaving no standard stream attached to a terminal.
-        None => ![stdin().is_terminal(), stdout().is_terminal(), stderr().is_terminal()].contains(&true),
+        None => !stdin().is_terminal() && !stdout().is_terminal() && !stderr().is_terminal(),
     }
 }
 
@@ -109,9 +129,10 @@ pub(crate) fn shutdown() -> Shutdown {
     let tokens = Shutdown { first: CancellationToken::new(), second: CancellationToken::new() };
     let first = tokens.first.clone();
     let second = tokens.second.clone();
+
     let term = terminate();
     let int = interrupt();
-    // Detached: runs for the lifetime of the process.
+    // The task has no owner, because it runs for the lifetime of the process.
     tokio::spawn(async move {
         let (Ok(mut term), Ok(mut int)) = (term, int) else {
             tracing::error!("cannot listen for signals; stop this process with SIGKILL");

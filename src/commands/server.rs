@@ -13,7 +13,8 @@ use tracing::{info, warn};
 
 use crate::commands::status;
 use crate::commands::support::{pinned, process};
-use crate::{log, signal, traces};
+use crate::signal::{self, Hangup, Shutdown};
+use crate::{log, traces};
 
 /// Run a node.
 #[derive(clap::Args)]
@@ -29,7 +30,7 @@ pub(crate) struct Args {
     command: Option<Command>,
 }
 
-// For compatibility with `piko server status` of Piko in Go.
+// This subcommand exists for compatibility with `piko server status` of Piko in Go.
 #[derive(clap::Subcommand)]
 enum Command {
     Status(status::Args),
@@ -40,48 +41,76 @@ pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
         Some(Command::Status(args)) => return status::run(args),
         None => args.flags,
     };
-    let (config, seen) = process::load_with_keys(&flags)?;
+
+    let (config, file_keys) = process::load_with_keys(&flags)?;
     process::init(&config.log, &flags, &config);
     pinned::check(&flags, &config)?;
+
     let workers = Workers::start(process::threads()?).context("failed to start threads")?;
-    process::block_on(serve(config, workers, &flags, seen))?
+    process::block_on(serve(config, workers, &flags, file_keys))?
 }
 
-/// `seen` is the file at startup, so that a reload can report changed keys that need a restart.
+/// Starts a node, runs it until a signal arrives, and shuts it down.
 async fn serve(
     config: Config,
     workers: Arc<Workers>,
     flags: &Flags<Config>,
-    seen: FileKeys,
+    file_keys: FileKeys,
 ) -> anyhow::Result<ExitCode> {
     let signals = signal::shutdown();
     let mut hangup = signal::hangup().context("listen for SIGHUP")?;
     let (traces, unsent) = traces::new(&config.traces)?;
     let traces_config = config.traces.clone();
-    let secrets = secret_files(&config);
-    let mut applied = seen.clone();
-    // Startup may wait for plugins to compile.
+    let mut reloader = Reloader {
+        flags,
+        traces: &traces,
+        secrets: secret_files(&config),
+        applied: file_keys.clone(),
+        started_with: file_keys,
+    };
+
+    // Startup may wait for plugins to compile, so a signal cancels it.
     let starting = Node::start(config, workers, traces.clone());
     let Some(node) = signals.first.run_until_cancelled(starting).await else {
         return Ok(ExitCode::SUCCESS);
     };
     let node = node.context("failed to run server")?;
     let export = unsent.map(|unsent| unsent.start(&traces_config, "piko-server", node.id()));
+
+    if let Err(e) = run_until_signal(&node, &signals, &mut hangup, &mut reloader).await {
+        node.shutdown().await;
+        return Err(e);
+    }
+
+    tokio::select! {
+        () = node.shutdown() => {}
+        () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
+    }
+    if let Some(export) = export {
+        export.finish().await;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Joins the cluster and marks the node ready, while serving reload requests until the first shutdown signal. Fails if
+/// the node cannot join.
+async fn run_until_signal(
+    node: &Node,
+    signals: &Shutdown,
+    hangup: &mut Hangup,
+    reloader: &mut Reloader<'_>,
+) -> anyhow::Result<()> {
     let mut joining = Box::pin(node.join());
     let mut joined = false;
     let mut ready = false;
     loop {
+        // Only a reload request gets past this statement. One from the admin port comes with a channel for the result.
         let reply = tokio::select! {
-            () = signals.first.cancelled() => break,
+            () = signals.first.cancelled() => return Ok(()),
             result = &mut joining, if !joined => {
-                match result {
-                    Ok(0) => info!(node.id = node.id(), "running alone"),
-                    Ok(nodes) => info!(node.id = node.id(), nodes, "joined the cluster"),
-                    Err(e) => {
-                        drop(joining);
-                        node.shutdown().await;
-                        return Err(e).context("failed to run server");
-                    }
+                match result.context("failed to run server")? {
+                    0 => info!(node.id = node.id(), "running alone"),
+                    nodes => info!(node.id = node.id(), nodes, "joined the cluster"),
                 }
                 joined = true;
                 continue;
@@ -94,80 +123,105 @@ async fn serve(
             Some(()) = hangup.recv() => None,
             AdminCommand::Reload(reply) = node.next_command() => Some(reply),
         };
-        // Compiling a plugin may take longer than the shutdown grace period.
-        let reload = reload(&node, &traces, flags, &seen, &mut applied, &secrets);
-        let Some(result) = signals.first.run_until_cancelled(reload).await else { break };
+
+        // Compiling a plugin may take longer than the shutdown grace period, so a signal cancels the reload.
+        let Some(result) = signals.first.run_until_cancelled(reloader.reload(node)).await else {
+            return Ok(());
+        };
         node.record_reload(&result);
-        match &result {
-            Ok(ReloadReport { needs_restart, .. }) if needs_restart.is_empty() => {}
-            Ok(ReloadReport { needs_restart, .. }) => {
-                let keys = needs_restart.join(", ");
-                warn!(keys, "reload: these keys have changed since the start and need a restart");
-            }
-            Err(error) => warn!("reload: configuration refused, nothing changed: {error}"),
-        }
+        warn_of_unapplied(&result);
         if let Some(reply) = reply {
             // The admin client may have disconnected.
             let _ = reply.send(result);
         }
     }
-    drop(joining);
-    tokio::select! {
-        () = node.shutdown() => {}
-        () = signals.second.cancelled() => warn!("second signal received, exiting immediately"),
-    }
-    if let Some(export) = export {
-        export.finish().await;
-    }
-    Ok(ExitCode::SUCCESS)
 }
 
-/// Rereads the configuration and applies the reloadable keys (docs/operate/reload.md). On any error, nothing is
-/// applied.
-async fn reload(
-    node: &Node,
-    traces: &Traces,
-    flags: &Flags<Config>,
-    started_with: &FileKeys,
-    applied: &mut FileKeys,
-    secrets: &[SecretFile],
-) -> ReloadResult {
-    let (config, now) = process::load_with_keys(flags).map_err(|e| process::error_chain(&e))?;
-    now.check_not_emptied(applied).map_err(|e| e.to_string())?;
-    let log = config.log.clone();
-    let ratio = traces::sample_ratio(&config.traces);
-    let new_secrets = secret_files(&config).into_iter().filter(|file| !secrets.contains(file));
-    // The node logs the other warnings, since it knows which settings wait for a restart.
-    let warnings = piko_config::source_warnings(flags, &config, &process::known_variables());
-    let result = node.reload(config).await.map_err(|e| e.to_string())?;
-    for warning in warnings {
-        warn!("{warning}");
-    }
-    applied.clone_from(&now);
-    log::set(&log);
-    traces.set_ratio(ratio);
-    info!(loaded = result.loaded, plugins = result.total, log.level = log.level, "reloaded");
-    let mut needs_restart: Vec<_> =
-        started_with.changed(&now).into_iter().filter(|key| node.needs_restart(key)).collect();
-    for (key, _) in new_secrets {
-        if !needs_restart.iter().any(|listed| listed == key) {
-            needs_restart.push(key.to_owned());
+/// The state that a node's reloads compare the configuration with.
+struct Reloader<'a> {
+    flags: &'a Flags<Config>,
+    traces: &'a Traces,
+    /// The file at startup, so that a reload can report changed keys that need a restart.
+    started_with: FileKeys,
+    /// The file as it was last applied, so that a reload can refuse one that has been emptied.
+    applied: FileKeys,
+    /// The secret files at startup.
+    secrets: Vec<SecretFile>,
+}
+
+impl Reloader<'_> {
+    /// Rereads the configuration and applies the reloadable keys (docs/operate/reload.md). On any error, nothing is
+    /// applied.
+    async fn reload(&mut self, node: &Node) -> ReloadResult {
+        let (config, file_keys) =
+            process::load_with_keys(self.flags).map_err(|e| process::error_chain(&e))?;
+        file_keys.check_not_emptied(&self.applied).map_err(|e| e.to_string())?;
+        let log = config.log.clone();
+        let ratio = traces::sample_ratio(&config.traces);
+        let secrets = secret_files(&config);
+        // The node logs the other warnings, since it knows which settings wait for a restart.
+        let warnings = piko_config::source_warnings(self.flags, &config, &process::known_variables());
+
+        let result = node.reload(config).await.map_err(|e| e.to_string())?;
+        for warning in warnings {
+            warn!("{warning}");
         }
+        self.applied.clone_from(&file_keys);
+        log::set(&log);
+        self.traces.set_ratio(ratio);
+        info!(loaded = result.loaded, plugins = result.total, log.level = log.level, "reloaded");
+
+        let needs_restart = self.keys_needing_restart(node, &secrets);
+        Ok(ReloadReport { loaded_plugins: result.loaded, needs_restart })
     }
-    Ok(ReloadReport { loaded_plugins: result.loaded, needs_restart })
+
+    /// Returns the keys that have changed since startup but have no effect yet. A secret file counts as changed if its
+    /// contents in `secrets` have.
+    fn keys_needing_restart(&self, node: &Node, secrets: &[SecretFile]) -> Vec<String> {
+        let changed = self.started_with.changed(&self.applied);
+        let mut keys: Vec<_> = changed.into_iter().filter(|key| node.needs_restart(key)).collect();
+        for file in secrets {
+            if !self.secrets.contains(file) && !keys.iter().any(|key| key == file.key) {
+                keys.push(file.key.to_owned());
+            }
+        }
+        keys
+    }
 }
 
-/// A key, and the contents of its file.
-type SecretFile = (&'static str, String);
+/// Warns if a reload was refused, or has left changes that need a restart.
+fn warn_of_unapplied(result: &ReloadResult) {
+    match result {
+        Ok(ReloadReport { needs_restart, .. }) if needs_restart.is_empty() => {}
+        Ok(ReloadReport { needs_restart, .. }) => {
+            let keys = needs_restart.join(", ");
+            warn!(keys, "reload: these keys have changed since the start and need a restart");
+        }
+        Err(error) => warn!("reload: configuration refused, nothing changed: {error}"),
+    }
+}
 
-/// A node reads these only at its start. A pipe is left out, since it can be read only once.
+/// The contents of a file that a configuration key names.
+#[derive(PartialEq)]
+struct SecretFile {
+    key: &'static str,
+    contents: String,
+}
+
+/// Reads the secret files that a node reads only at startup. A pipe is left out, since it can be read only once.
 fn secret_files(Config { cluster, .. }: &Config) -> Vec<SecretFile> {
-    let files = [
+    let paths = [
         ("cluster.secret_file", &cluster.secret_file),
         ("cluster.accepted_secret_file", &cluster.accepted_secret_file),
     ];
-    let read = files.into_iter().filter_map(|(key, path)| {
-        Some((key, read_secret(path.as_ref().filter(|path| path.is_file())?).ok()?))
-    });
-    read.collect()
+    let mut files = Vec::new();
+    for (key, path) in paths {
+        if let Some(path) = path
+            && path.is_file()
+            && let Ok(contents) = read_secret(path)
+        {
+            files.push(SecretFile { key, contents });
+        }
+    }
+    files
 }
