@@ -26,6 +26,16 @@ pub(super) struct Compiler {
 }
 
 impl Compiler {
+    /// Compiles the snapshot that a node starts with.
+    pub(super) async fn compile_first(
+        &self,
+        overlay: Arc<Overlay>,
+        guards: Guards,
+    ) -> Result<Snapshot, StartError> {
+        let (snapshot, _) = self.compile(overlay, guards, None).await?;
+        Ok(snapshot)
+    }
+
     /// Reads the files of a validated configuration. On an error, nothing has changed. Otherwise the caller must publish
     /// the snapshot, since `previous` no longer follows plugin files and agents' claims.
     pub(super) async fn compile(

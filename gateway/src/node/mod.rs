@@ -10,59 +10,40 @@ mod polling;
 mod ports;
 pub(crate) mod reload;
 mod reloader;
+mod services;
+mod serving;
 mod shared;
 mod shared_keys;
 mod shutdown;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 mod sockets;
+mod startup;
 mod trust_files;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
-use futures_util::FutureExt as _;
 use piko_plugin_host::ReloadCounts;
-use piko_store::StoreHandle;
 use piko_telemetry::traces::Traces;
-use piko_tunnel::Settings;
 use piko_wire::{EndpointKey, NodeId};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
-use crate::admin::{self, Admin};
+use crate::admin;
 use crate::cluster::Cluster;
-use crate::cluster::trust::{ClusterKey, LinkAuth, Purpose};
 use crate::config::Config;
-use crate::dynamic::{Dynamic, DynamicParts, Publisher};
-use crate::events::{Events, Handover, Spool};
-use crate::metrics::{ConfigMetrics, Metrics};
-use crate::peer::{self, refresh::SessionOwners};
-use crate::plugins::{ClusterDirectory, Plugins};
-use crate::replicated::certificates::{CertificateParts, CertificateSource, Certificates};
-use crate::replicated::reservations::{Reservations, SavedClaims};
-use crate::replicated::{LinkedPeers, Replicator};
+use crate::peer;
 use crate::runtime::address;
-use crate::runtime::data_dir::DataDir;
-use crate::runtime::phase::Lifecycle;
-use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::Workers;
-use crate::tenants::deletion::Deletions;
-use crate::upstream::{Tunnels, UpstreamOptions};
-use piko_policy::PolicyLoader;
-use ports::Ports;
-use reloader::Reloader;
-use shutdown::{Parts, TrafficParts};
-
-use check::Loaded;
-use compile::Compiler;
 pub use error::StartError;
-use shared::{Routing, Shared};
-use shared_keys::SavedSharedKeys;
+use reloader::Reloader;
+use services::{Services, dynamic_source};
+use shutdown::Parts;
 pub use sockets::LocalAddrs;
 use sockets::{PendingSocket, Sockets, TrafficSockets};
+use startup::Startup;
 
 /// More than a healthy source takes for the dynamic document or a key set.
 const FIRST_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
@@ -88,221 +69,34 @@ impl Node {
     /// Binds every port and starts gossip. The node is not ready yet: call [`Node::join`] next. On failure, no port
     /// stays bound. Several nodes may share `workers`. Request spans are sent to `traces`.
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
-        // Find all configuration errors before binding a port. `check_startup` must find them too.
+        // Configuration errors are found before any port is bound, and `check_startup` must find them too. Plugins
+        // compile first as well, or clients would wait on a port that is not being served.
         let config = Arc::new(config);
-        let data_dir = config.data_dir().map(DataDir::open).transpose()?;
-        let Loaded { dynamic, overlay, revocations, mut guards, key, previous_key, tls, webhooks } =
-            Loaded::new(&config, data_dir.as_ref()).await?;
-        guards.tenants = Arc::new(guards.tenants.next(&overlay));
-        let shared_keys = Arc::new(SavedSharedKeys::load(data_dir.as_ref())?);
-        guards.former_keys = Arc::new(shared_keys.keys());
-        let keys = [key.as_ref(), previous_key.as_ref()];
-        let source = CertificateSource::new(&config.proxy, tls.proxy.clone(), data_dir.clone(), keys);
-        let certificates = source.load(&config.proxy).map_err(StartError::Setting)?;
-        let deletions = Deletions::load(data_dir.as_ref(), revocations.clone())?;
-        let metrics = Arc::new(Metrics::new(config.metrics.max_endpoints as usize));
-        let directory = Arc::new(ClusterDirectory::default());
-        let cache = config.plugin_cache_dir.clone();
-        let store = Arc::new(StoreHandle::new(&metrics.registry()));
-        store.replace(store.load(&config.store).map_err(error::setting)?);
-        let plugins = Arc::new(Plugins::new(directory.clone(), metrics.registry(), cache, store.clone()));
-        let reservations = Reservations::new(&config.proxy);
-        reservations.set_revocations(revocations.shared());
-        let accepted_key = key.as_ref().and_then(ClusterKey::accepted);
-        let session_key = |key: &ClusterKey| key.key("login sessions", &[]);
-        let session_owners = Arc::new(SessionOwners::default());
-        // Without a cluster key, login sessions are valid only on this node and until it restarts.
-        let sealing_key = key.as_ref().map_or_else(rand::random, session_key);
-        let loader = PolicyLoader::new(sealing_key, store.clone(), &metrics.registry())
-            .with_revocations(revocations.shared())
-            .with_accepted_session_key(accepted_key.map(session_key));
-        let compiler = Compiler {
-            policies: Arc::new(loader.with_refresh_owners(session_owners.clone())),
-            plugins: plugins.clone(),
-            reservations: reservations.clone(),
-            metrics: metrics.clone(),
-        };
-        // Before binding, or clients would wait on a port that is not being served while plugins compile.
-        let (snapshot, _) = compiler.compile(overlay, guards, None).await?;
-        if let Some(tls) = &tls.proxy {
-            tls.request_client_certs(snapshot.policies.wants_client_certs);
-        }
-        let snapshot = Arc::new(ArcSwap::from_pointee(snapshot));
+        let (startup, prepared) = Startup::load(config.clone()).await?;
+        let compiled = startup.compile(prepared.overlay, prepared.guards).await?;
 
         let sockets = Sockets::bind(&config)?;
         let bound = sockets.addrs(config.cluster.gossip_bind().socket())?;
-        let options = membership::options(&config, &bound, key.clone())?;
-        let cluster = Arc::new(Cluster::start(options, metrics.gossip.clone()).await?);
+        let cluster = startup.start_gossip(&bound, &compiled.compiler.metrics).await?;
 
-        let routing = Routing::new(&config, cluster.table(), &metrics);
-        directory.set(cluster.table(), &routing.router);
-        if key.is_some() {
-            session_owners.connect(&cluster.table(), &routing.links);
-        }
-        let link_auth =
-            LinkAuth::new(Purpose::Peer, key.as_ref(), tls.between_nodes()?)?.only_for(cluster.local_user());
-        let stalled = metrics.targets.stalled.clone();
-        let settings = Settings { stalled, ..Settings::from(&config.tunnel) };
-        let events = Events::new(
-            cluster.table().local_id(),
-            webhooks,
-            Spool::new(data_dir.as_ref()),
-            &metrics.registry(),
-        );
-        let shared = Shared {
-            routing,
-            plugins,
-            metrics,
-            snapshot,
-            link_auth,
-            peer_cas: peer::PeerCas::new(&tls, revocations.rechecks.clone()),
-            settings,
-            workers,
-            traces,
-            events,
-            reservations,
-        };
-        let background = shared.spawn_background(&tls, peer::dial_tcp(shared.link_auth.clone()));
-        let peers = Arc::new(LinkedPeers { table: cluster.table(), links: shared.routing.links.clone() });
-        let replicator = Replicator::new(revocations.clone(), peers.clone(), key.is_some());
-        background.spawn(replicator.clone().run(background.stop.clone()));
-        let reservations = Replicator::new(shared.reservations.clone(), peers.clone(), true);
-        background.spawn(reservations.clone().run(background.stop.clone()));
-        background.spawn(reservations.clone().announce_changes(background.stop.clone()));
-        let successions = Replicator::new(deletions.successions.clone(), peers.clone(), true);
-        background.spawn(successions.clone().run(background.stop.clone()));
-        background.spawn(successions.clone().announce_changes(background.stop.clone()));
-        if let Some(data_dir) = &data_dir {
-            let saved = SavedClaims::restore(data_dir, shared.reservations.clone())?;
-            let successors = deletions.with_other_keys(&config);
-            shared.reservations.release(|id| successors.contains(id));
-            background.spawn(saved.run(background.stop.clone()));
-        }
-        background.spawn(shared_keys.clone().run(shared.snapshot.clone(), background.stop.clone()));
-        let first = shared.snapshot.load_full();
-        deletions.record(&first.guards.tenants, &first.overlay);
-        shared.reservations.refresh();
-        deletions.save().await;
+        let shared = startup.build_shared(&compiled, &cluster, prepared.webhooks, workers, traces)?;
+        let background = shared.spawn_background(&startup.tls, peer::dial_tcp(shared.link_auth.clone()));
 
-        let snapshot = shared.snapshot.clone();
-        let certificate_parts = CertificateParts {
-            policies: Arc::new(move || snapshot.load().policies.clone()),
-            reservations: shared.reservations.clone(),
-            table: cluster.table(),
-            links: shared.routing.links.clone(),
-            events: shared.events.clone(),
-            registry: shared.metrics.registry(),
-            proxy_port: bound.proxy.port(),
-        };
-        let proxy_certificates = Certificates::new(source, certificate_parts);
-        proxy_certificates.apply(&config.proxy, certificates, &background);
+        let replicators = startup.start_replication(&shared, &background);
+        startup.restore_state(&shared, &background).await?;
+        let certificates =
+            startup.start_certificates(prepared.certificates, bound.proxy.port(), &shared, &background);
+        let dynamic = prepared.dynamic.map(|copy| dynamic_source(copy, &compiled, &replicators));
+        let services = Services { replicators, certificates, dynamic };
 
-        let snapshot = shared.snapshot.clone();
-        let loader = compiler.policies.clone();
-        let dynamic = dynamic.map(|copy| {
-            Dynamic::new(
-                copy,
-                DynamicParts {
-                    current_overlay: Box::new(move || snapshot.load().overlay.clone()),
-                    loader,
-                    store: store.clone(),
-                    peers,
-                    reservations: compiler.reservations.clone(),
-                    revocations: replicator.clone(),
-                },
-            )
-        });
-        let lifecycle = Arc::new(Lifecycle::new());
-        let tunnels = Arc::<Tunnels>::default();
         let (command_sender, commands) = admin::channel();
-        let watchdog = shared.watchdog(&background, cluster.heartbeat());
-        let hosts = admin::Hosts::new(&config.admin.allowed_hosts, &config.admin.advertise_addr);
-        let state = Arc::new(admin::State {
-            table: cluster.table(),
-            registry: shared.routing.registry.clone(),
-            metrics: shared.metrics.clone(),
-            workers: shared.workers.clone(),
-            certificates: tls.certificates(),
-            proxy_certificates,
-            plugins: shared.plugins.clone(),
-            lifecycle: lifecycle.clone(),
-            tunnels: tunnels.clone(),
-            revocations: replicator,
-            reservations,
-            successions,
-            links_authenticated: key.is_some(),
-            watchdog,
-            hosts,
-            snapshot: shared.snapshot.clone(),
-            commands: command_sender,
-            last_reload: Default::default(),
-            links: shared.routing.links.clone(),
-            events: shared.events.clone(),
-            subscribers: admin::Subscribers::default(),
-            history: admin::History::default(),
-            query_lock: Mutex::default(),
-            gossip_addr: cluster.gossip_addr(),
-            dynamic: dynamic.clone(),
-            digest_key: key.as_ref().map(|key| key.key("policy digest", &[])),
-            secret_id: key.as_ref().map(ClusterKey::id),
-            accepted_secret_id: accepted_key.map(ClusterKey::id),
-            config_metrics: ConfigMetrics::new(&shared.metrics.registry()),
-            explainer: shared.explainer(lifecycle.watch()),
-        });
-
-        let ports = Ports::new(&config, &shared.metrics.ports, &tls);
-        let admin =
-            Admin::start(sockets.admin, ports.admin, Acceptor::new(tls.admin.as_ref())?, state.clone())?;
-        let handover = Handover {
-            events: shared.events.clone(),
-            table: cluster.table(),
-            links: shared.routing.links.clone(),
-            links_authenticated: state.links_authenticated,
-        };
-        let peer = shared.peer(sockets.peer, ports.peer, state.clone(), handover.clone())?;
-        let options = UpstreamOptions {
-            node_id: cluster.table().local_id(),
-            tunnel: Settings { moved: shared.metrics.targets.moved.clone(), ..shared.settings.clone() },
-            tls: Acceptor::new(tls.upstream.as_ref())?,
-            tunnels,
-            dynamic: dynamic.clone(),
-            revocations: revocations.clone(),
-            reservations: shared.reservations.clone(),
-            certificates: Some(state.proxy_certificates.clone()),
-            rebalance: config.upstream.rebalance.clone(),
-            workers: shared.workers.clone(),
-            max_endpoints: config.cluster.max_endpoints_per_node,
-            per_tenant: config.cluster.max_endpoints_per_tenant(),
-            traces: shared.traces.is_on(),
-            grace_period: config.grace_period.into(),
-        };
-        let upstream = shared.upstream(ports.upstream, options);
-        let proxy = shared.proxy(ports.proxy, revocations, &tls, &upstream, lifecycle.watch())?;
+        let state = startup.build_admin_state(services, command_sender, &cluster, &shared, &background);
+        let (admin, traffic) = startup.start_ports(sockets.admin, sockets.peer, &state, &shared)?;
 
         address::watch(cluster.gossip_addr().ip(), shared.metrics.node.address_lost.clone(), &background);
         shared.events.resume();
-        let reloader = Arc::new(Reloader {
-            compiler: Mutex::new(compiler),
-            started_with: config.clone(),
-            deletions,
-            shared_keys,
-            admin: state.clone(),
-            router: shared.routing.router.clone(),
-            store,
-            proxy_tls: tls.proxy.clone(),
-            peer_roots: tls.peer_roots.clone(),
-            background: background.clone(),
-            ports: [upstream.reloader(), proxy.reloader()],
-        });
-        reloader.apply_successions().await;
-        background.spawn(
-            background.stop.clone().run_until_cancelled_owned(reloader.follow_successions()).map(drop),
-        );
-        if let Some(dynamic) = dynamic {
-            let publisher = Arc::downgrade(&(reloader.clone() as Arc<dyn Publisher>));
-            let polling = polling::run(dynamic, publisher, shared.snapshot.clone());
-            background.spawn(background.stop.clone().run_until_cancelled_owned(polling).map(drop));
-        }
+        let reloader = startup.start_reloader(compiled, &traffic, &state, &shared, &background).await;
+
         let node = Node {
             id: cluster.table().local_id(),
             local: LocalAddrs { gossip: cluster.gossip_addr(), ..bound },
@@ -312,35 +106,27 @@ impl Node {
             admin: state,
             commands: Mutex::new(commands),
             sockets: Some(sockets.traffic).into(),
-            parts: Parts {
-                traffic: TrafficParts {
-                    proxy,
-                    upstream,
-                    peer,
-                    lifecycle,
-                    plugins: shared.plugins.clone(),
-                    handover,
-                },
-                cluster: cluster.clone(),
-                admin,
-                background,
-            },
+            parts: Parts { traffic, cluster: cluster.clone(), admin, background },
             cluster,
         };
         if config.cluster.join.is_empty() {
             node.reloader.router.startup.start();
             node.listen()?;
         }
+        node.log_started();
+        Ok(node)
+    }
+
+    fn log_started(&self) {
         info!(
-            node.id = %node.id,
-            proxy.addr = %node.local.proxy,
-            upstream.addr = %node.local.upstream,
-            admin.addr = %node.local.admin,
-            gossip.addr = %node.local.gossip,
-            peer.addr = %node.local.peer,
+            node.id = %self.id,
+            proxy.addr = %self.local.proxy,
+            upstream.addr = %self.local.upstream,
+            admin.addr = %self.local.admin,
+            gossip.addr = %self.local.gossip,
+            peer.addr = %self.local.peer,
             "node started"
         );
-        Ok(node)
     }
 
     /// Opens the ports for clients and agents. Idempotent.

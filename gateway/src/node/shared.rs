@@ -37,7 +37,7 @@ use crate::upstream::{
 
 /// The router and its sources of upstreams.
 pub(super) struct Routing {
-    table: Arc<Table>,
+    pub(super) table: Arc<Table>,
     targets: Arc<Targets>,
     pub(super) registry: Arc<Registry>,
     pub(super) links: Arc<Links>,
@@ -114,11 +114,7 @@ impl Shared {
     /// Starts the watchdog for the worker and gossip threads.
     pub(super) fn watchdog(&self, background: &Tasks, gossip: Arc<Heartbeat>) -> Arc<Watchdog> {
         let watchdog = Watchdog::new(self.workers.heartbeats().iter().cloned().chain([gossip]).collect());
-        let watching = watchdog.clone().watch();
-        let stop = background.stop.clone();
-        background.spawn(async move {
-            stop.run_until_cancelled(watching).await;
-        });
+        background.spawn_until_stopped(watchdog.clone().watch());
         watchdog
     }
 

@@ -121,7 +121,7 @@ impl SimulatedNode {
         }));
         let shared = Shared {
             routing: Routing::new(&config, table.clone(), &metrics),
-            snapshot: Arc::new(ArcSwap::from_pointee(compiler.compile(overlay, guards, None).await?.0)),
+            snapshot: Arc::new(ArcSwap::from_pointee(compiler.compile_first(overlay, guards).await?)),
             link_auth: LinkAuth::new(Purpose::Peer, None, tls.between_nodes()?)?,
             peer_cas: peer::PeerCas::new(&tls, revocations.rechecks.clone()),
             settings: Settings::from(&config.tunnel),
@@ -211,7 +211,7 @@ impl SimulatedNode {
         let mesh = self.mesh.clone();
         let addr = self.addr;
         let table = self.table.clone();
-        self.spawn(async move { mesh.members.join(addr, table).await });
+        self.background.spawn_until_stopped(async move { mesh.members.join(addr, table).await });
         self.routing.router.joined();
         if let Some(traffic) = &self.traffic {
             traffic.lifecycle.joined();
@@ -247,7 +247,7 @@ impl SimulatedNode {
             router.startup.hold().await;
             proxy.process_new_http(session, &shutdown).await;
         });
-        self.spawn(self.proxy_port.tasks().track_future(poll_fn(move |cx| {
+        self.background.spawn_until_stopped(self.proxy_port.tasks().track_future(poll_fn(move |cx| {
             workers::set_current(worker);
             lifecycle.poll_unpin(cx)
         })));
@@ -315,10 +315,6 @@ impl SimulatedNode {
             peer.stop(Duration::ZERO).await;
             proxy.stop_when_idle(Duration::ZERO, std::future::pending()).await;
         }
-    }
-
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.background.spawn(self.background.stop.clone().run_until_cancelled_owned(task).map(drop));
     }
 }
 

@@ -5,7 +5,6 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, UdpSocket};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use prometheus::IntGauge;
 use tokio::time::sleep;
 use tracing::{error, info};
@@ -19,7 +18,7 @@ pub(crate) fn watch(ip: IpAddr, lost: IntGauge, tasks: &Tasks) {
     let is_missing = move || UdpSocket::bind((ip, 0)).is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable);
     // Behind NAT, the machine never has it.
     if !ip.is_loopback() && !is_missing() {
-        tasks.spawn(tasks.stop.clone().run_until_cancelled_owned(report(ip, lost, is_missing)).map(drop));
+        tasks.spawn_until_stopped(report(ip, lost, is_missing));
     }
 }
 

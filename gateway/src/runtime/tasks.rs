@@ -22,6 +22,11 @@ impl Tasks {
         self.tasks.spawn(task.boxed());
     }
 
+    /// Spawns a task that is dropped when the node stops.
+    pub(crate) fn spawn_until_stopped(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(self.stop.clone().run_until_cancelled_owned(task).map(drop));
+    }
+
     /// Refreshes a key set for as long as a port uses it.
     pub(crate) fn refresh_keys(&self, keys: Arc<Jwks>, rechecks: &Arc<Rechecks>) {
         self.spawn(keys.keep(self.stop.clone(), rechecks.trigger()));

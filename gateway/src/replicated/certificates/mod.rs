@@ -30,4 +30,4 @@ mod turns;
 pub use authority::check_acme_directory;
 pub(crate) use availability::Availability;
 pub(crate) use service::{CertificateParts, Certificates};
-pub(crate) use source::CertificateSource;
+pub(crate) use source::{CertificateSource, PreparedCertificates};
