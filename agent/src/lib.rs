@@ -24,11 +24,11 @@ mod metrics;
 mod pool_map;
 mod public_url;
 mod reconcile;
+mod recording;
 mod registry;
 mod run;
 mod serve;
 mod service;
-mod service_factory;
 mod shutdown;
 #[cfg(feature = "simulation")]
 mod simulated;

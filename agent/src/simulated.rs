@@ -11,7 +11,7 @@ use crate::config::AgentConfig;
 use crate::dial::Connector;
 use crate::dial::token::Provider;
 use crate::error::AgentError;
-use crate::service_factory::InProcess;
+use crate::service::factory::InProcess;
 
 impl Agent {
     /// Like [`Agent::in_process`], on the current runtime. `instance` is the name that it keeps across restarts.

@@ -11,7 +11,7 @@ use crate::dial::cluster::Cluster;
 use crate::error::AgentError;
 use crate::local::client_addr::TrustedProxies;
 use crate::registry::Registry;
-use crate::service_factory::ServiceFactory;
+use crate::service::factory::ServiceFactory;
 
 /// Events buffered for a slow reader.
 const MAX_EVENTS: usize = 64;

@@ -27,14 +27,14 @@ use piko_telemetry::page;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::exchange::{CapturedExchange, Recording};
 use super::query;
 use super::query::{ApiResult, json, typed_response};
 use super::replay::{Edit, Replays};
-use super::ring::Ring;
 use super::{guard, view};
 use crate::local_server;
 use crate::local_server::LocalServer;
+use crate::recording::exchange::{CapturedExchange, Recording};
+use crate::recording::ring::Ring;
 use crate::registry::{Entry, Registry};
 use crate::threads::Threads;
 

@@ -8,9 +8,9 @@ use base64::engine::general_purpose::STANDARD;
 use http::{Method, StatusCode, header};
 use piko_wire::headers;
 
-use super::exchange::CapturedExchange;
-use super::redact::Secrets;
 use super::view;
+use crate::recording::exchange::CapturedExchange;
+use crate::recording::redact::Secrets;
 
 /// Headers added by proxies. They are omitted because the new request gets its own.
 const PROXY_HEADERS: [&str; 6] =
@@ -122,11 +122,11 @@ mod tests {
     use piko_service::relay::Direction;
     use piko_units::ByteSize;
 
-    use super::super::capture::RecordedRequest;
-    use super::super::exchange::RequestHead;
-    use super::super::ring::Ring;
     use super::*;
     use crate::config::InspectConfig;
+    use crate::recording::capture::RecordedRequest;
+    use crate::recording::exchange::RequestHead;
+    use crate::recording::ring::Ring;
 
     fn command_of(method: Method, path: &str, pairs: &[(&str, &str)], body: &[u8]) -> String {
         command_for("a.example", method, path, pairs, body)

@@ -113,11 +113,11 @@ mod tests {
 
     use super::*;
     use crate::config::InspectConfig;
-    use crate::inspect::capture::RecordedRequest;
-    use crate::inspect::exchange::RequestHead;
     use crate::inspect::filter::Filter;
-    use crate::inspect::ring::Ring;
     use crate::inspect::view;
+    use crate::recording::capture::RecordedRequest;
+    use crate::recording::exchange::RequestHead;
+    use crate::recording::ring::Ring;
 
     fn decompressed(coding: &str, kept: &[u8]) -> Option<String> {
         let mut headers = HeaderMap::new();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use http::HeaderMap;
 
-use super::exchange::{CapturedExchange, Recording};
-use super::redact::Secrets;
 use super::view;
+use crate::recording::exchange::{CapturedExchange, Recording};
+use crate::recording::redact::Secrets;
 
 /// Conditions that an exchange must all meet.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -114,11 +114,11 @@ mod tests {
     use piko_service::client::body::BodyTap as _;
     use piko_service::relay::Direction;
 
-    use super::super::capture::RecordedRequest;
-    use super::super::exchange::RequestHead;
-    use super::super::ring::Ring;
     use super::*;
     use crate::config::InspectConfig;
+    use crate::recording::capture::RecordedRequest;
+    use crate::recording::exchange::RequestHead;
+    use crate::recording::ring::Ring;
 
     #[test]
     fn every_condition_is_applied() {

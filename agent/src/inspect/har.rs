@@ -6,10 +6,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use http::{HeaderMap, header};
 use serde_json::{Value, json};
 
-use super::exchange::{CapturedExchange, Recording};
-use super::redact::Secrets;
 use super::view;
 use super::view::Content;
+use crate::recording::exchange::{CapturedExchange, Recording};
+use crate::recording::redact::Secrets;
 
 /// Limit on decompressed bytes per archive. A thousand small bodies could expand to a gigabyte.
 const MAX_DECOMPRESSED: usize = 16 << 20;
@@ -149,11 +149,11 @@ mod tests {
     use piko_service::client::body::BodyTap as _;
     use piko_service::relay::Direction;
 
-    use super::super::capture::RecordedRequest;
-    use super::super::exchange::RequestHead;
-    use super::super::ring::Ring;
     use super::*;
     use crate::config::InspectConfig;
+    use crate::recording::capture::RecordedRequest;
+    use crate::recording::exchange::RequestHead;
+    use crate::recording::ring::Ring;
 
     #[test]
     fn timestamps_handle_leap_years() {

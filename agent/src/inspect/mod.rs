@@ -1,11 +1,7 @@
-//! The request inspector, which records an agent's traffic in memory and serves it on a loopback port.
+//! The request inspector, which serves the exchanges that the `recording` module has captured on a loopback port.
 //!
 //! | File | Contents |
 //! |---|---|
-//! | `exchange.rs` | a recorded request and its response |
-//! | `ring.rs` | the ring buffer of exchanges, with a memory limit |
-//! | `capture.rs` | non-blocking capture of traffic |
-//! | `redact.rs` | redaction of secrets |
 //! | `view.rs` | JSON views of an exchange |
 //! | `decompress.rs` | decompression |
 //! | `messages.rs` | WebSocket message decoding |
@@ -16,21 +12,15 @@
 //! | `guard.rs` | access control for the port |
 //! | `query.rs` | read-only queries, from the port or from nodes |
 //! | `api.rs` | the HTTP server, its remaining routes and the web page |
-//!
-//! With the inspector disabled, a service has no [`ring::Ring`], and each request pays only for that check.
 
 pub(crate) mod api;
-pub(crate) mod capture;
 mod curl;
 mod decompress;
 mod diff;
-mod exchange;
 mod filter;
 mod guard;
 mod har;
 mod messages;
 pub(crate) mod query;
-mod redact;
 mod replay;
-pub(crate) mod ring;
 mod view;

@@ -18,10 +18,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::exchange::CapturedExchange;
 use super::filter::Filter;
-use super::ring::Ring;
 use super::{curl, diff, har, view};
+use crate::recording::exchange::CapturedExchange;
+use crate::recording::ring::Ring;
 
 /// Default number of exchanges in a list.
 const DEFAULT_LIMIT: usize = 200;
@@ -163,8 +163,8 @@ mod tests {
 
     use super::*;
     use crate::config::InspectConfig;
-    use crate::inspect::capture::RecordedRequest;
-    use crate::inspect::exchange::RequestHead;
+    use crate::recording::capture::RecordedRequest;
+    use crate::recording::exchange::RequestHead;
 
     /// The default list limit must not silently truncate an export.
     #[tokio::test]

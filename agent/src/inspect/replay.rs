@@ -24,10 +24,10 @@ use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::capture::RecordedRequest;
-use super::exchange::CapturedExchange;
-use super::redact;
-use super::ring::Ring;
+use crate::recording::capture::RecordedRequest;
+use crate::recording::exchange::CapturedExchange;
+use crate::recording::redact;
+use crate::recording::ring::Ring;
 use crate::service::Service;
 use crate::threads::ThreadSlot;
 
@@ -206,10 +206,10 @@ mod tests {
     use http_body_util::BodyExt as _;
     use piko_tunnel::stream::receive::ReceiveError;
 
-    use super::super::capture::TappedBody;
-    use super::super::exchange::RequestHead;
     use super::*;
     use crate::config::{AgentConfig, InspectConfig};
+    use crate::recording::capture::TappedBody;
+    use crate::recording::exchange::RequestHead;
     use crate::threads::Threads;
 
     fn exchange(body: &[u8]) -> Arc<CapturedExchange> {

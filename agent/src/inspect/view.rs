@@ -10,9 +10,9 @@ use http::{HeaderMap, HeaderName};
 use piko_wire::failure::AgentFailure;
 use serde_json::{Map, Value, json};
 
-use super::exchange::{CapturedExchange, Recording};
-use super::redact::Secrets;
 use super::{decompress, messages};
+use crate::recording::exchange::{CapturedExchange, Recording};
+use crate::recording::redact::Secrets;
 
 /// The summary of an exchange, for lists.
 pub(super) fn line(exchange: &CapturedExchange, secrets: &Secrets) -> Value {

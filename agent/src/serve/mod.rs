@@ -1,13 +1,9 @@
-//! Handlers for the streams of a tunnel (HTTP, TCP and UDP), listener policies, and active health checks.
+//! The last hop of a stream, from the agent to the service.
+//!
+//! `tunnel/accept.rs` hands each stream to `http/`, `tcp.rs` or `udp.rs`, together with its listener's `Service`. Start
+//! with `http/mod.rs`. `health.rs` checks the services in the background.
 
-pub(crate) mod aging_pool;
-pub(crate) mod basic_auth;
 pub(crate) mod health;
 pub(crate) mod http;
-pub(crate) mod path_backend;
-pub(crate) mod port_pools;
-pub(crate) mod rewrite;
-pub(crate) mod round_robin;
-pub(crate) mod routes;
 pub(crate) mod tcp;
 pub(crate) mod udp;

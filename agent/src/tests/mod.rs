@@ -27,8 +27,8 @@ use tokio::time::timeout;
 
 use crate::config::AgentConfig;
 use crate::metrics::Metrics;
+use crate::service::factory::ServiceFactory;
 use crate::service::{Service, Target};
-use crate::service_factory::ServiceFactory;
 use crate::tunnel::accept::{self, Streams};
 use crate::tunnel::services::Services;
 

@@ -25,7 +25,7 @@ use super::rate::RateDetector;
 use super::services::Services;
 use crate::config::Address;
 use crate::inspect::query;
-use crate::inspect::ring::Ring;
+use crate::recording::ring::Ring;
 use crate::serve;
 use crate::serve::http::Backend;
 use crate::serve::tcp::TcpTarget;

@@ -14,7 +14,7 @@ use crate::service::{IN_PROCESS, Service};
 const NO_REASON: &str =
     "the node reports none; check its proxy.public_url, and that the name can be a subdomain";
 /// Maximum warnings of the nodes that are kept per listener.
-pub(super) const MAX_WARNINGS: usize = 16;
+pub(crate) const MAX_WARNINGS: usize = 16;
 
 /// Logs where clients reach the listener, or why they cannot.
 pub(super) fn urls(entry: &Entry, public: &Public) {

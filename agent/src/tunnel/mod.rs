@@ -1,14 +1,13 @@
 //! Tunnels to the nodes: sessions, lanes, incoming streams, and the plan that decides which tunnels to keep.
 
 pub(crate) mod accept;
-mod announce;
+pub(crate) mod announce;
 pub(crate) mod control;
-pub(crate) mod dry_run;
 pub(crate) mod lanes;
 pub(crate) mod notice;
 pub(crate) mod plan;
 mod rate;
-mod register;
+pub(crate) mod register;
 pub(crate) mod registrations;
 pub(crate) mod renewal;
 pub(crate) mod resume;

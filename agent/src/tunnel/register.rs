@@ -16,7 +16,7 @@ use super::registrations::Registrations;
 use crate::error::AgentError;
 
 /// How long a node may take to respond to the next listener. Thousands of them take longer in all on a slow line.
-pub(super) const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node responds to each listener with up to two messages, and may add a few warnings.
 const MAX_READ_AHEAD: usize = 5 * piko_tunnel::limits::MAX_LISTENERS;
 
@@ -98,7 +98,7 @@ pub(super) async fn next_message(
 /// Accepts streams into `held`, without serving them, until the tunnel ends. Cancel safe.
 ///
 /// A node routes to a listener before its confirmation arrives, so refusing these streams would fail valid requests.
-pub(super) async fn hold_streams(
+pub(crate) async fn hold_streams(
     session: &mut AgentSession<BoxIo>,
     held: &mut Vec<Incoming>,
 ) -> SessionError {

@@ -10,10 +10,10 @@ use serde::de::IgnoredAny;
 use tokio::time::Instant;
 
 use crate::dial::network::source;
-use crate::discovery::closed::Closed;
 use crate::discovery::foreign::container::find_guard;
 use crate::discovery::labels::{Labels, Syntax, is_for_piko};
-use crate::discovery::listing::{Discovered, Problem, Severity};
+use crate::reconcile::closed::Closed;
+use crate::reconcile::listing::{Discovered, Problem, Severity};
 
 /// The signals that images stop on, with their numbers on Linux.
 const SIGNALS: [(&str, &str); 8] = [

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::containers::{Container, Details};
 use super::engine::{Engine, EngineError, Event};
 use super::services::Services;
-use crate::discovery::listing::Listing;
+use crate::reconcile::listing::Listing;
 
 /// A container that outlives its stop signal for this long, and for its own stop timeout, has ignored it.
 const MAX_STOP: Duration = Duration::from_secs(30);

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::engine::{Engine, EngineError};
 use super::inventory::Inventory;
 use crate::config::{Address, DockerConfig};
-use crate::discovery::listing::{Listing, Source};
 use crate::reconcile::Reconciler;
+use crate::reconcile::listing::{Listing, Source};
 
 /// Events within this time cause one listing.
 const DEBOUNCE: Duration = Duration::from_millis(50);

@@ -11,9 +11,9 @@ use piko_tunnel::Windows;
 use piko_tunnel::stream::body::RecvBody;
 use piko_wire::EndpointId;
 
-use crate::inspect::capture::{RecordedRequest, TappedBody};
-use crate::serve::rewrite::ResponseRewriter;
+use crate::recording::capture::{RecordedRequest, TappedBody};
 use crate::service::Service;
+use crate::service::rewrite::ResponseRewriter;
 
 /// Per-request state.
 pub(super) struct ListenerContext<'a> {

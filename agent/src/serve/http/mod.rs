@@ -18,11 +18,11 @@ use piko_tunnel::boxed::boxed;
 use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{grpc, headers};
 
-use super::basic_auth;
-use super::path_backend::ACCESS_DENIED;
-use super::routes::ServiceRoute;
-use crate::inspect::capture::RecordedRequest;
 use crate::local::handler::Handler;
+use crate::recording::capture::RecordedRequest;
+use crate::service::basic_auth;
+use crate::service::path_backend::ACCESS_DENIED;
+use crate::service::routes::ServiceRoute;
 use crate::service::{Service, Target};
 use access_log::Line;
 use context::ListenerContext;

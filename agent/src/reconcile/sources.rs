@@ -13,6 +13,9 @@ use crate::config::{AgentConfig, ResolvedListener};
 use crate::metrics::Metrics;
 use crate::public_url::printable;
 
+/// Operators filter logs by target, so it does not follow the module's path.
+const LOG_TARGET: &str = "piko_agent::discovery::sources";
+
 /// The configured sources.
 pub(crate) struct Sources(BTreeMap<Source, SourceState>);
 
@@ -44,7 +47,7 @@ impl Sources {
         }
         let state = self.0.entry(source).or_default();
         if listing.outage.is_none() && (state.error.take().is_some() || state.listing.is_none()) {
-            info!(source = source.as_str(), "discovery: source connected");
+            info!(target: LOG_TARGET, source = source.as_str(), "discovery: source connected");
         }
         state.is_stale = false;
         let previous = state.listing.replace(listing);
@@ -53,8 +56,7 @@ impl Sources {
 
     pub(crate) fn unreachable(&mut self, source: Source, error: &str) {
         if self.0.entry(source).or_default().error.replace(error.to_owned()).as_deref() != Some(error) {
-            warn!(
-                source = source.as_str(),
+            warn!(target: LOG_TARGET, source = source.as_str(),
                 error, "discovery: source unreachable; its listeners stay for now"
             );
         }
@@ -121,11 +123,11 @@ impl Sources {
             }
             for Problem { origin, reason, severity } in problems.difference(logged) {
                 match severity {
-                    Severity::Error => warn!(origin, reason, "discovery: not published"),
+                    Severity::Error => warn!(target: LOG_TARGET, origin, reason, "discovery: not published"),
                     Severity::Warning => {
-                        warn!(origin, reason, "discovery: published, but may not work as meant")
+                        warn!(target: LOG_TARGET, origin, reason, "discovery: published, but may not work as meant")
                     }
-                    Severity::Info => info!(origin, reason, "discovery: out of rotation"),
+                    Severity::Info => info!(target: LOG_TARGET, origin, reason, "discovery: out of rotation"),
                 }
             }
             *logged = problems;

@@ -152,12 +152,12 @@ impl Discovered {
         Discovered { closed: Some(closed), ..Discovered::new(origin, config) }
     }
 
-    pub(super) fn is_restarting(&self) -> bool {
+    pub(crate) fn is_restarting(&self) -> bool {
         matches!(self.closed, Some(Closed::Restarting(_)))
     }
 
     /// The names that it asks for.
-    pub(super) fn claims(&self) -> Vec<Claim> {
+    pub(crate) fn claims(&self) -> Vec<Claim> {
         let mut claims = Claim::of(&self.config);
         if matches!(self.closed, Some(Closed::Denied(_))) {
             claims.retain(|claim| matches!(claim, Claim::Host(_)));
@@ -166,11 +166,11 @@ impl Discovered {
     }
 
     /// Its claim to an endpoint, without which it is not registered.
-    pub(super) fn endpoint(&self) -> Option<Claim> {
+    pub(crate) fn endpoint(&self) -> Option<Claim> {
         self.claims().into_iter().find(|claim| matches!(claim, Claim::Endpoint(_)))
     }
 
-    pub(super) fn problem(&self, reason: &str) -> Problem {
+    pub(crate) fn problem(&self, reason: &str) -> Problem {
         let severity = if self.is_restarting() { Severity::Info } else { Severity::Error };
         Problem::with_severity(severity, &self.origin, reason)
     }
@@ -214,7 +214,7 @@ impl Problem {
         Problem::with_severity(Severity::Error, origin, reason)
     }
 
-    pub(super) fn with_severity(severity: Severity, origin: &str, reason: &str) -> Problem {
+    pub(crate) fn with_severity(severity: Severity, origin: &str, reason: &str) -> Problem {
         Problem { origin: printable(origin), reason: printable(reason), severity }
     }
 }

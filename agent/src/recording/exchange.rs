@@ -20,60 +20,60 @@ const HEADER_OVERHEAD: usize = 100;
 
 /// Memory used by all exchanges. Each releases its share only when its memory is actually freed.
 #[derive(Debug, Default)]
-pub(super) struct UsedBytes(AtomicUsize);
+pub(crate) struct UsedBytes(AtomicUsize);
 
 impl UsedBytes {
-    pub(super) fn add(&self, bytes: usize) -> usize {
+    pub(crate) fn add(&self, bytes: usize) -> usize {
         self.0.fetch_add(bytes, Relaxed) + bytes
     }
 
-    pub(super) fn release(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         self.0.fetch_sub(bytes, Relaxed);
     }
 
-    pub(super) fn now(&self) -> usize {
+    pub(crate) fn now(&self) -> usize {
         self.0.load(Relaxed)
     }
 }
 
 /// A request head as the client sent it. It holds real credentials for replay, so it has no `Debug` and is only
 /// displayed through `redact.rs`.
-pub(super) struct RequestHead {
-    pub(super) method: Method,
-    pub(super) path: PathAndQuery,
-    pub(super) host: String,
-    pub(super) headers: HeaderMap,
-    pub(super) upgrade: Option<HeaderValue>,
+pub(crate) struct RequestHead {
+    pub(crate) method: Method,
+    pub(crate) path: PathAndQuery,
+    pub(crate) host: String,
+    pub(crate) headers: HeaderMap,
+    pub(crate) upgrade: Option<HeaderValue>,
 }
 
 /// A response head.
-pub(super) struct ResponseHead {
-    pub(super) status: StatusCode,
-    pub(super) headers: HeaderMap,
+pub(crate) struct ResponseHead {
+    pub(crate) status: StatusCode,
+    pub(crate) headers: HeaderMap,
 }
 
 /// A request body that is arriving through a tunnel.
-pub(super) type RequestBody = dyn Body<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin;
+pub(crate) type RequestBody = dyn Body<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin;
 
 /// One request and its response.
-pub(super) struct CapturedExchange {
-    pub(super) id: u64,
-    pub(super) endpoint: String,
-    pub(super) started: SystemTime,
+pub(crate) struct CapturedExchange {
+    pub(crate) id: u64,
+    pub(crate) endpoint: String,
+    pub(crate) started: SystemTime,
     since: Instant,
-    pub(super) request_head: RequestHead,
-    pub(super) response_head: OnceLock<ResponseHead>,
+    pub(crate) request_head: RequestHead,
+    pub(crate) response_head: OnceLock<ResponseHead>,
     /// The error code, if the agent generated the response or the client went away.
-    pub(super) failure: OnceLock<&'static str>,
+    pub(crate) failure: OnceLock<&'static str>,
     /// The remedy for that error.
-    pub(super) hint: OnceLock<&'static str>,
+    pub(crate) hint: OnceLock<&'static str>,
     /// The rest of the request body, between the service's failure and the response.
-    pub(super) unread: Mutex<Option<Box<RequestBody>>>,
-    pub(super) trailers: OnceLock<HeaderMap>,
-    pub(super) up: Recording,
-    pub(super) down: Recording,
+    pub(crate) unread: Mutex<Option<Box<RequestBody>>>,
+    pub(crate) trailers: OnceLock<HeaderMap>,
+    pub(crate) up: Recording,
+    pub(crate) down: Recording,
     /// The exchange that this one replays.
-    pub(super) replay_of: Option<u64>,
+    pub(crate) replay_of: Option<u64>,
     /// Duration in microseconds; 0 while in flight.
     duration: AtomicU64,
     /// Set once evicted from the ring. Nothing more is recorded then.
@@ -84,24 +84,24 @@ pub(super) struct CapturedExchange {
 
 /// The recorded part of a body.
 #[derive(Default)]
-pub(super) struct Recording {
-    pub(super) kept: Mutex<Vec<u8>>,
+pub(crate) struct Recording {
+    pub(crate) kept: Mutex<Vec<u8>>,
     /// Total bytes transferred.
-    pub(super) size: AtomicU64,
+    pub(crate) size: AtomicU64,
     /// Whether the recording lacks a part of the body.
-    pub(super) truncated: AtomicBool,
+    pub(crate) truncated: AtomicBool,
 }
 
 impl Recording {
     /// Whether the request ended before its body did: all that was transferred is recorded, but more was due.
-    pub(super) fn is_incomplete(&self) -> bool {
+    pub(crate) fn is_incomplete(&self) -> bool {
         let kept = self.kept.lock().len() as u64;
         self.truncated.load(Relaxed) && self.size.load(Relaxed) <= kept
     }
 }
 
 impl CapturedExchange {
-    pub(super) fn new(
+    pub(crate) fn new(
         id: u64,
         endpoint: &str,
         request_head: RequestHead,
@@ -135,31 +135,31 @@ impl CapturedExchange {
     }
 
     /// Attributes already reserved header bytes to this exchange, to be released on drop.
-    pub(super) fn add_header_bytes(&self, bytes: usize) {
+    pub(crate) fn add_header_bytes(&self, bytes: usize) {
         self.head_bytes.fetch_add(bytes, Relaxed);
     }
 
-    pub(super) fn end(&self) {
+    pub(crate) fn end(&self) {
         let micros = u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX);
         // Only the first call has an effect.
         let _ = self.duration.compare_exchange(0, micros.max(1), Relaxed, Relaxed);
     }
 
     /// The duration, once the exchange has ended.
-    pub(super) fn duration(&self) -> Option<Duration> {
+    pub(crate) fn duration(&self) -> Option<Duration> {
         match self.duration.load(Relaxed) {
             0 => None,
             micros => Some(Duration::from_micros(micros)),
         }
     }
 
-    pub(super) fn status(&self) -> Option<StatusCode> {
+    pub(crate) fn status(&self) -> Option<StatusCode> {
         self.response_head.get().map(|response_head| response_head.status)
     }
 
     /// Frees the recorded bodies on eviction. A body that is locked at that moment is freed when the exchange is
     /// dropped.
-    pub(super) fn evict(&self) {
+    pub(crate) fn evict(&self) {
         self.evicted.store(true, Relaxed);
         for recording in [&self.up, &self.down] {
             if let Some(mut kept) = recording.kept.try_lock() {
@@ -169,12 +169,12 @@ impl CapturedExchange {
         }
     }
 
-    pub(super) fn is_evicted(&self) -> bool {
+    pub(crate) fn is_evicted(&self) -> bool {
         self.evicted.load(Relaxed)
     }
 
     /// The gRPC status, from the trailers or from the headers of a trailers-only response.
-    pub(super) fn grpc_status(&self) -> Option<&str> {
+    pub(crate) fn grpc_status(&self) -> Option<&str> {
         let response_head = self.response_head.get().map(|response_head| &response_head.headers);
         let status =
             [self.trailers.get(), response_head].into_iter().flatten().find_map(|f| f.get("grpc-status"));
@@ -182,12 +182,12 @@ impl CapturedExchange {
     }
 
     /// Whether the service failed to respond, or returned a gRPC error (which has HTTP status 200).
-    pub(super) fn has_failed(&self) -> bool {
+    pub(crate) fn has_failed(&self) -> bool {
         self.failure.get().is_some() || self.grpc_status().is_some_and(|status| status != "0")
     }
 
     /// The protocol: `http`, `grpc`, `sse`, `websocket`, or the name of another upgrade protocol.
-    pub(super) fn kind(&self) -> String {
+    pub(crate) fn kind(&self) -> String {
         let switched = self.status() == Some(StatusCode::SWITCHING_PROTOCOLS);
         match (&self.request_head.upgrade, self.response_head.get()) {
             (Some(protocol), _) if switched => String::from_utf8_lossy(protocol.as_bytes()).to_lowercase(),
@@ -206,6 +206,6 @@ impl Drop for CapturedExchange {
 }
 
 /// Estimates the memory that the headers use.
-pub(super) fn header_size(headers: &HeaderMap) -> usize {
+pub(crate) fn header_size(headers: &HeaderMap) -> usize {
     headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.as_str().len() + value.len()).sum()
 }

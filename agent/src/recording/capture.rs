@@ -44,7 +44,7 @@ impl RecordedRequest {
         RecordedRequest::again(ring, endpoint, service_request, None)
     }
 
-    pub(super) fn again(
+    pub(crate) fn again(
         ring: &Arc<Ring>,
         endpoint: &str,
         service_request: &ServiceRequest,
@@ -60,7 +60,7 @@ impl RecordedRequest {
         RecordedRequest::begin(ring, endpoint, request_head, replay_of)
     }
 
-    pub(super) fn begin(
+    pub(crate) fn begin(
         ring: &Arc<Ring>,
         endpoint: &str,
         request_head: RequestHead,
@@ -70,7 +70,7 @@ impl RecordedRequest {
         Some(RecordedRequest { ring: ring.clone(), exchange })
     }
 
-    pub(super) fn id(&self) -> u64 {
+    pub(crate) fn id(&self) -> u64 {
         self.exchange.id
     }
 
@@ -90,7 +90,7 @@ impl RecordedRequest {
     }
 
     /// Whether a response head has been recorded.
-    pub(super) fn has_response(&self) -> bool {
+    pub(crate) fn has_response(&self) -> bool {
         self.exchange.response_head.get().is_some()
     }
 

@@ -6,35 +6,28 @@ use std::time::Duration;
 
 use http::Method;
 use parking_lot::RwLock;
-use piko_service::client::connect::ConnectFor;
-use piko_service::client::destinations::Destinations;
 use piko_service::client::error::AgentFailure;
 use piko_service::client::header_case::HeaderCase;
 use piko_service::client::pool::Pool;
-use piko_service::client::replicas::Replica;
 use piko_service::client::request::ServiceRequest;
 use piko_telemetry::access_log::AccessLog;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::control::ListenerPolicy;
-use piko_wire::{DestinationAddr, EndpointId, Protocol};
+use piko_wire::EndpointId;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::basic_auth::BasicAuth;
+use super::path_backend;
+use super::rewrite::{RequestRewriter, ResponseRewriter};
+use super::routes::{self, ServiceRoute};
+use super::target::Target;
 use crate::config::claim::HostOwners;
-use crate::config::{Address, Health, HostRule, ProxyProtocol, Rules};
+use crate::config::{Health, HostRule, ProxyProtocol, Rules};
 use crate::drain::{Drain, Scope};
 use crate::failure_log::FailureLog;
-use crate::inspect::ring::Ring;
-use crate::local::client_pools::ClientPools;
-use crate::local::handler::Handler;
 use crate::metrics::{Metrics, RequestCount};
-use crate::serve::aging_pool::AgingPool;
-use crate::serve::basic_auth::BasicAuth;
-use crate::serve::path_backend;
-use crate::serve::port_pools::PortPools;
-use crate::serve::rewrite::{RequestRewriter, ResponseRewriter};
-use crate::serve::round_robin::RoundRobin;
-use crate::serve::routes::{self, ServiceRoute};
+use crate::recording::ring::Ring;
 
 pub(crate) type PathBackend = path_backend::PathBackend<Service>;
 
@@ -227,79 +220,5 @@ impl Service {
             _ => &[],
         };
         own.iter().chain(self.routes.iter().map(|route| &route.pool))
-    }
-}
-
-pub(crate) enum Target {
-    Http(Arc<Pool>),
-    Tcp(Address),
-    /// Replicas, which take turns by request.
-    HttpReplicas(RoundRobin<Arc<Pool>>),
-    /// Replicas behind a virtual IP.
-    HttpVirtual(Arc<AgingPool>),
-    /// Replicas, which take turns by connection.
-    TcpReplicas(RoundRobin<Replica>),
-    /// Replicas, which take turns by flow.
-    UdpReplicas(RoundRobin<Address>),
-    /// The ports of one host, of which the client names one.
-    HttpPorts(Arc<PortPools>),
-    /// Addresses, of which the client names one.
-    TcpDestinations(Arc<Destinations>),
-    /// HTTP/1.1 connections that the embedding program accepts.
-    HttpStreams(Arc<ClientPools>),
-    /// Byte streams of a custom transport.
-    TcpStreams(ConnectFor),
-    /// A tower service of the embedding program.
-    Handler(Handler),
-}
-
-impl Target {
-    pub(crate) fn protocol(&self) -> Protocol {
-        match self {
-            Target::Http(_)
-            | Target::HttpReplicas(_)
-            | Target::HttpVirtual(_)
-            | Target::HttpPorts(_)
-            | Target::HttpStreams(_)
-            | Target::Handler(_) => Protocol::Http,
-            Target::Tcp(_)
-            | Target::TcpReplicas(_)
-            | Target::UdpReplicas(_)
-            | Target::TcpDestinations(_)
-            | Target::TcpStreams(_) => Protocol::Tcp,
-        }
-    }
-
-    /// What a listener with this target, address and routes reaches.
-    pub(crate) fn scope(&self, addr: &str, routes: &[ServiceRoute]) -> Scope {
-        match self {
-            Target::HttpPorts(ports) => Scope::Destinations(ports.destinations.list().clone()),
-            Target::TcpDestinations(all) => Scope::Destinations(all.list().clone()),
-            Target::HttpReplicas(_) | Target::HttpVirtual(_) | Target::TcpReplicas(_) => Scope::Replicas,
-            Target::UdpReplicas(all) => Scope::Addrs(all.all().iter().map(Address::to_string).collect()),
-            _ => {
-                Scope::Addrs(routes.iter().map(|route| route.addr.clone()).chain([addr.to_owned()]).collect())
-            }
-        }
-    }
-
-    /// The pool that takes a request to an HTTP service.
-    pub(crate) fn pool(&self, request: &ServiceRequest) -> Option<Arc<Pool>> {
-        let headers = &request.headers;
-        match self {
-            Target::HttpPorts(ports) => {
-                ports.get(DestinationAddr::split_port_host(request.host()?)?.0.ok().as_ref()).ok()
-            }
-            Target::Http(pool) => Some(pool.clone()),
-            Target::HttpReplicas(pools) => Some(pools.next().clone()),
-            Target::HttpVirtual(pool) => Some(pool.get()),
-            Target::HttpStreams(pools) => Some(pools.get(headers)),
-            Target::Handler(handler) => Some(Arc::new(handler.over_http1(headers))),
-            Target::Tcp(_)
-            | Target::TcpReplicas(_)
-            | Target::UdpReplicas(_)
-            | Target::TcpDestinations(_)
-            | Target::TcpStreams(_) => None,
-        }
     }
 }

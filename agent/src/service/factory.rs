@@ -19,6 +19,14 @@ use piko_units::Invalid;
 use tokio::io::{DuplexStream, duplex};
 use tokio::sync::{Notify, mpsc};
 
+use super::aging_pool::AgingPool;
+use super::basic_auth::BasicAuth;
+use super::port_pools::PortPools;
+use super::rewrite::RequestRewriter;
+use super::round_robin::RoundRobin;
+use super::routes::ServiceRoute;
+use super::state::{IN_PROCESS, PathBackend, Service};
+use super::target::Target;
 use crate::config::{
     Address, HttpAddr, HttpClientConfig, HttpScheme, Listener, ResolvedListener, Route, Rules, ServiceAddr,
     policy_for_nodes,
@@ -26,16 +34,9 @@ use crate::config::{
 use crate::drain::{Drain, Scope};
 use crate::error::AgentError;
 use crate::failure_log::FailureLog;
-use crate::inspect::ring::Ring;
 use crate::local::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
-use crate::serve::aging_pool::AgingPool;
-use crate::serve::basic_auth::BasicAuth;
-use crate::serve::port_pools::PortPools;
-use crate::serve::rewrite::RequestRewriter;
-use crate::serve::round_robin::RoundRobin;
-use crate::serve::routes::ServiceRoute;
-use crate::service::{IN_PROCESS, PathBackend, Service, Target};
+use crate::recording::ring::Ring;
 
 /// Builds services, with the state that all of an agent's services share.
 #[derive(Clone)]

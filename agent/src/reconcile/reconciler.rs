@@ -8,14 +8,17 @@ use parking_lot::Mutex;
 use piko_wire::EndpointId;
 use tracing::info;
 
+use super::listing::{Listing, Outcome, Source};
+use super::sources::Sources;
 use crate::config::{AgentConfig, ResolvedListener};
-use crate::discovery::listing::{Listing, Outcome, Source};
-use crate::discovery::sources::Sources;
 use crate::drain::Scope;
 use crate::error::AgentError;
 use crate::registry::Registry;
 use crate::service::Service;
-use crate::service_factory::ServiceFactory;
+use crate::service::factory::ServiceFactory;
+
+/// Operators filter logs by target, so it does not follow the module's path.
+const LOG_TARGET: &str = "piko_agent::reconcile";
 
 /// Changes the listeners of an [`Agent`](crate::Agent), also while it runs. Cheap to clone.
 ///
@@ -103,7 +106,7 @@ impl Reconciler {
                     Some(listener) if !listener.is_serving() => (None, "closed"),
                     listener => (listener.map(ResolvedListener::shown_addr), change),
                 };
-                info!(source = source.as_str(), %endpoint, service, "discovery: listener {change}");
+                info!(target: LOG_TARGET, source = source.as_str(), %endpoint, service, "discovery: listener {change}");
             }
         }
     }

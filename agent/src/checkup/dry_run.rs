@@ -5,15 +5,15 @@ use piko_tunnel::control::{ControlStream, Message};
 use piko_tunnel::session::agent::AgentSession;
 use tokio::time::timeout;
 
-use super::announce::MAX_WARNINGS;
-use super::register::LISTEN_TIMEOUT;
-use super::register::hold_streams;
-use super::registrations::Registrations;
 use crate::agent::Agent;
 use crate::config::ResolvedListener;
 use crate::error::AgentError;
 use crate::public_url::printable;
 use crate::registry::Registry;
+use crate::tunnel::announce::MAX_WARNINGS;
+use crate::tunnel::register::LISTEN_TIMEOUT;
+use crate::tunnel::register::hold_streams;
+use crate::tunnel::registrations::Registrations;
 
 /// A node's decision on each listener, in order. An accepted one comes with its warnings.
 type Decisions = Vec<Result<Vec<String>, AgentError>>;

@@ -1,5 +1,7 @@
 //! Connectivity checks for `piko doctor`: to a node over each transport, and to the services.
 
+mod dry_run;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,6 +16,8 @@ use piko_wire::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 
+#[doc(hidden)] // For `piko doctor`; not part of the stable API.
+pub use self::dry_run::dry_run;
 use crate::config::{AgentConfig, ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
 use crate::dial::client_hello::{HelloFallback, Tls};
 use crate::dial::cluster::Cluster;
@@ -22,8 +26,6 @@ use crate::dial::token::Tokens;
 use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
 use crate::error::dial::DialError;
-#[doc(hidden)] // For `piko doctor`; not part of the stable API.
-pub use crate::tunnel::dry_run::dry_run;
 use crate::tunnel::plan::MAX_ATTEMPTS;
 
 /// A node that accepted the handshake.

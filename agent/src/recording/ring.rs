@@ -24,8 +24,8 @@ pub(crate) struct Ring {
     used: Arc<UsedBytes>,
     /// Memory limit in bytes.
     limit: usize,
-    pub(super) max_body: usize,
-    pub(super) secrets: Secrets,
+    pub(crate) max_body: usize,
+    pub(crate) secrets: Secrets,
     ids: AtomicU64,
     /// Number of exchanges that were not recorded because the ring was locked or full.
     lost: AtomicU64,
@@ -33,7 +33,7 @@ pub(crate) struct Ring {
     version: AtomicU64,
     changed: Notify,
     /// Serializes queries, since each may copy all recorded data.
-    pub(super) query_lock: Arc<AsyncMutex<()>>,
+    pub(crate) query_lock: Arc<AsyncMutex<()>>,
 }
 
 impl Ring {
@@ -54,7 +54,7 @@ impl Ring {
     }
 
     /// Records a new request. Returns `None` if the ring is locked or no memory can be freed.
-    pub(super) fn add(
+    pub(crate) fn add(
         &self,
         endpoint: &str,
         request_head: RequestHead,
@@ -83,7 +83,7 @@ impl Ring {
     }
 
     /// Reserves memory, evicting the oldest exchanges if needed. Returns false if not enough can be freed.
-    pub(super) fn reserve(&self, bytes: usize) -> bool {
+    pub(crate) fn reserve(&self, bytes: usize) -> bool {
         if self.used.add(bytes) <= self.limit {
             return true;
         }
@@ -100,20 +100,20 @@ impl Ring {
         false
     }
 
-    pub(super) fn release(&self, bytes: usize) {
+    pub(crate) fn release(&self, bytes: usize) {
         self.used.release(bytes);
     }
 
     /// Returns all exchanges, newest first.
-    pub(super) fn all(&self) -> Vec<Arc<CapturedExchange>> {
+    pub(crate) fn all(&self) -> Vec<Arc<CapturedExchange>> {
         self.kept.lock().iter().rev().cloned().collect()
     }
 
-    pub(super) fn one(&self, id: u64) -> Option<Arc<CapturedExchange>> {
+    pub(crate) fn one(&self, id: u64) -> Option<Arc<CapturedExchange>> {
         self.kept.lock().iter().find(|exchange| exchange.id == id).cloned()
     }
 
-    pub(super) fn clear(&self) {
+    pub(crate) fn clear(&self) {
         // Free the exchanges after releasing the lock.
         let all = std::mem::take(&mut *self.kept.lock());
         for exchange in &all {
@@ -122,26 +122,26 @@ impl Ring {
         self.notify_change();
     }
 
-    pub(super) fn lost(&self) -> u64 {
+    pub(crate) fn lost(&self) -> u64 {
         self.lost.load(Relaxed)
     }
 
-    pub(super) fn used(&self) -> usize {
+    pub(crate) fn used(&self) -> usize {
         self.used.now()
     }
 
-    pub(super) fn version(&self) -> u64 {
+    pub(crate) fn version(&self) -> u64 {
         self.version.load(Relaxed)
     }
 
     /// Signals a change. Costs two atomic updates if there are no waiters.
-    pub(super) fn notify_change(&self) {
+    pub(crate) fn notify_change(&self) {
         self.version.fetch_add(1, Relaxed);
         self.changed.notify_waiters();
     }
 
     /// Waits until the version differs from `seen`.
-    pub(super) async fn wait_for_change(&self, recorded: u64) {
+    pub(crate) async fn wait_for_change(&self, recorded: u64) {
         loop {
             // Register before checking, or a change between the check and the wait would be missed.
             let mut changed = std::pin::pin!(self.changed.notified());

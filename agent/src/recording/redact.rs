@@ -35,14 +35,14 @@ const SECRET_PARAMETERS: [&str; 14] = [
 const MAX_ENCODED: usize = 4;
 
 /// The redaction policy for headers and query parameters.
-pub(super) struct Secrets {
+pub(crate) struct Secrets {
     /// Configured names, in addition to the built-in ones.
     extra_names: Vec<String>,
     show: bool,
 }
 
 impl Secrets {
-    pub(super) fn new(extra_names: &[String], show: bool) -> Secrets {
+    pub(crate) fn new(extra_names: &[String], show: bool) -> Secrets {
         Secrets { extra_names: extra_names.iter().map(|name| name.to_ascii_lowercase()).collect(), show }
     }
 
@@ -53,17 +53,17 @@ impl Secrets {
     }
 
     /// Returns the redacted headers.
-    pub(super) fn headers(&self, headers: &HeaderMap) -> Vec<(String, String)> {
+    pub(crate) fn headers(&self, headers: &HeaderMap) -> Vec<(String, String)> {
         headers.iter().map(|(name, value)| (name.to_string(), self.field(name.as_str(), value))).collect()
     }
 
     /// Returns the redacted value of a header.
-    pub(super) fn field(&self, name: &str, value: &HeaderValue) -> String {
+    pub(crate) fn field(&self, name: &str, value: &HeaderValue) -> String {
         self.redact(name, &String::from_utf8_lossy(value.as_bytes()))
     }
 
     /// Like [`Secrets::field`], but keeps bytes that are not UTF-8.
-    pub(super) fn field_bytes(&self, name: &str, value: &HeaderValue) -> Vec<u8> {
+    pub(crate) fn field_bytes(&self, name: &str, value: &HeaderValue) -> Vec<u8> {
         // Latin-1 maps each byte to one character and back, and redaction only adds ASCII.
         let latin1: String = value.as_bytes().iter().copied().map(char::from).collect();
         self.redact(name, &latin1).chars().filter_map(|c| u8::try_from(c).ok()).collect()
@@ -78,7 +78,7 @@ impl Secrets {
     }
 
     /// Returns the redacted path and query.
-    pub(super) fn path(&self, path: &PathAndQuery) -> String {
+    pub(crate) fn path(&self, path: &PathAndQuery) -> String {
         self.parameters(path.as_str())
     }
 
@@ -132,12 +132,12 @@ fn mask(value: &str) -> String {
 }
 
 /// Returns the original value for a redacted header in an edit: the `nth` with that name.
-pub(super) fn original_header<'a>(headers: &'a HeaderMap, name: &str, nth: usize) -> Option<&'a HeaderValue> {
+pub(crate) fn original_header<'a>(headers: &'a HeaderMap, name: &str, nth: usize) -> Option<&'a HeaderValue> {
     headers.get_all(name).into_iter().nth(nth)
 }
 
 /// Restores the original values of redacted parameters in an edited path, matched by name and occurrence.
-pub(super) fn restore_path(edited: &str, real: &PathAndQuery) -> String {
+pub(crate) fn restore_path(edited: &str, real: &PathAndQuery) -> String {
     let Some((path, query)) = edited.split_once('?') else { return edited.to_owned() };
     let of = |name: &str, nth: usize| {
         let pairs = real.query().unwrap_or_default().split('&').filter_map(|pair| pair.split_once('='));
