@@ -22,16 +22,16 @@ use crate::{EditError, Request, Result, sys};
 /// A part of a body. Its boundaries are arbitrary: they may split a line or a UTF-8 sequence.
 #[non_exhaustive]
 pub struct Chunk {
-    /// At most 64 KiB.
+    /// The chunk's bytes, of which there are at most 64 KiB.
     pub data: Vec<u8>,
-    /// Whether it is the last. Return everything that was held back.
+    /// Whether this is the body's last chunk. If so, the transform must return everything that it has held back.
     pub end: bool,
 }
 
 type Transform = Box<dyn FnMut(&Request, Chunk) -> Result<Vec<u8>>>;
 
 thread_local! {
-    /// The node keeps this instance for one body.
+    /// The registered transform. One slot is enough, because the node reserves this instance for one body.
     static TRANSFORM: Cell<Option<Transform>> = const { Cell::new(None) };
     /// Whether [`finish`] was called for the current chunk.
     static IS_FINISHED: Cell<bool> = const { Cell::new(false) };
@@ -41,20 +41,23 @@ pub(crate) fn register(transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>>
     TRANSFORM.set(Some(Box::new(transform)));
 }
 
+/// Passes one chunk through the registered transform, and drops the transform after the last chunk.
 pub(crate) fn run(request: &Request, data: Vec<u8>, end: bool) -> Result<Vec<u8>> {
     let mut transform = TRANSFORM.take().ok_or("no hook has called transform_body")?;
     IS_FINISHED.set(false);
     let output = transform(request, Chunk { data, end });
-    TRANSFORM.set((!end).then_some(transform));
+    TRANSFORM.set(if end { None } else { Some(transform) });
     output
 }
 
 /// Ends the body after this chunk's output, as if it were complete. The rest of the input is discarded.
 pub fn finish() -> Result<(), EditError> {
-    edit("finish", "", sys::body::finish()).inspect(|()| IS_FINISHED.set(true))
+    edit("finish", "", sys::body::finish())?;
+    IS_FINISHED.set(true);
+    Ok(())
 }
 
-/// The trailers, which arrive with the last chunk.
+/// Returns the trailers, which arrive with the last chunk.
 pub fn trailers() -> Vec<(String, String)> {
     sys::body::trailers().into_iter().map(|(name, value)| (name, text(value))).collect()
 }

@@ -5,12 +5,12 @@
 pub use crate::bindings::piko::plugin::crypto::CryptoError;
 use crate::sys;
 
-/// The digest of `data`.
+/// Returns the digest of `data`.
 pub fn digest(hash: &str, data: &[u8]) -> Result<Vec<u8>, CryptoError> {
     sys::crypto::digest(hash, data)
 }
 
-/// The HMAC of `data`.
+/// Returns the HMAC of `data`.
 pub fn hmac(hash: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoError> {
     sys::crypto::hmac(hash, key, data)
 }
@@ -32,9 +32,9 @@ pub fn sign(algorithm: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoE
     sys::crypto::sign(algorithm, key, data)
 }
 
-/// Encrypts `data` with AES-GCM, and authenticates it together with `aad`. `algorithm` is `A128GCM` or `A256GCM`, with a
-/// key of 16 or 32 bytes. `nonce` has 12 bytes, and must never be used twice with one key. The tag of 16 bytes follows
-/// the ciphertext. Needs Piko 0.7.
+/// Encrypts `data` with AES-GCM, and authenticates it together with `aad`. `algorithm` is `A128GCM` or `A256GCM`, with
+/// a key of 16 or 32 bytes. `nonce` has 12 bytes, and must never be used twice with one key. The tag of 16 bytes
+/// follows the ciphertext. Needs Piko 0.7.
 pub fn encrypt(
     algorithm: &str,
     key: &[u8],
@@ -45,7 +45,7 @@ pub fn encrypt(
     sys::crypto::encrypt(algorithm, key, nonce, aad, data)
 }
 
-/// The inverse of [`encrypt`]. None if the data is not authentic. Needs Piko 0.7.
+/// Decrypts the output of [`encrypt`]. Returns `None` if the data is not authentic. Needs Piko 0.7.
 pub fn decrypt(
     algorithm: &str,
     key: &[u8],

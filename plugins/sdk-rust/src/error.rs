@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::EditErrorKind;
 
-/// Any error. `?` converts other errors and strings to it. The node logs the message.
+/// The error of a hook, whose message the node logs. `?` converts any other error or a string to it.
 pub type Error = Box<dyn std::error::Error>;
 
 /// The result of a hook.
@@ -19,7 +19,8 @@ pub struct EditError {
     name: String,
 }
 
-/// Adds the operation and the name that it applied to. Values are left out, because they may be secrets.
+/// Adds context to the node's result of an edit: the operation, and the name that it applied to, which may be empty.
+/// Values are left out, because they may be secrets.
 #[inline]
 pub(crate) fn edit(
     operation: &'static str,

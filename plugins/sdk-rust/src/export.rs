@@ -21,17 +21,21 @@ macro_rules! __export {
     };
 }
 
+/// The type that implements every exported interface for the plugin `P`.
 pub struct Exports<P>(PhantomData<P>);
 
 thread_local! {
-    // Not a `static`, which would require plugins to be `Sync`.
+    // A plain `static` would require plugins to be `Sync`.
     static PLUGIN: Cell<Option<&'static dyn Any>> = const { Cell::new(None) };
 }
 
+/// Runs a hook on this instance's plugin. `hook` is the hook's flag, or empty for a hook of [`Plugin::MORE_HOOKS`].
 #[inline]
 fn call<P: Plugin, T>(hook: Hooks, run: impl FnOnce(&P) -> crate::Result<T>) -> Result<T, String> {
     // The condition is constant, so an unimplemented hook compiles to a trap.
-    if !P::HOOKS.contains(hook) || hook.is_empty() && P::MORE_HOOKS.is_empty() {
+    let may_be_implemented =
+        if hook.is_empty() { !P::MORE_HOOKS.is_empty() } else { P::HOOKS.contains(hook) };
+    if !may_be_implemented {
         std::process::abort();
     }
     let plugin = PLUGIN.get().and_then(<dyn Any>::downcast_ref).expect("the node calls init first");
@@ -57,7 +61,7 @@ impl<P: Plugin> exports::lifecycle::Guest for Exports<P> {
     }
 
     fn init(config: String) -> Result<(), String> {
-        // The node itself sees only a trap.
+        // The node sees a panic only as a trap, so log its location and message, joined in one line.
         std::panic::set_hook(Box::new(|panic| {
             crate::log::write(crate::log::Level::Error, &panic.to_string().replacen(":\n", ": ", 1));
         }));

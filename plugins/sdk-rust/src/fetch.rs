@@ -8,11 +8,15 @@ pub use crate::bindings::piko::plugin::fetch::{FetchError as ErrorKind, FetchReq
 use crate::response::find_header;
 use crate::{Response, sys};
 
-/// Starts a request. `path` is appended to the backend's URL: empty, or starting with `/` or `?`.
+/// Starts a request. `path` is appended to the backend's URL, and must be empty or start with `/` or `?`.
 pub fn request(backend: &str, method: &str, path: &str) -> Builder {
-    let method = method.to_owned();
-    let path = path.to_owned();
-    let request = FetchRequest { method, path, headers: Vec::new(), body: Vec::new(), coalesce: false };
+    let request = FetchRequest {
+        method: method.to_owned(),
+        path: path.to_owned(),
+        headers: Vec::new(),
+        body: Vec::new(),
+        coalesce: false,
+    };
     Builder { backend: backend.to_owned(), request }
 }
 
@@ -28,7 +32,7 @@ pub fn post(backend: &str, path: &str) -> Builder {
 
 /// Percent-encodes text for use as one path segment or query value.
 pub fn encode(text: &str) -> String {
-    // A literal `+` is already `%2B`.
+    // Form encoding writes a space as `+`, which a path would take literally. A literal `+` is already `%2B`.
     form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
 }
 
@@ -75,7 +79,7 @@ impl Builder {
         self.header("content-type", "application/x-www-form-urlencoded").body(body)
     }
 
-    /// Shares one response among identical concurrent requests. For lookups without side effects.
+    /// Shares one response among identical concurrent requests. Use it for lookups without side effects.
     pub fn coalesce(mut self) -> Self {
         self.request.coalesce = true;
         self
@@ -94,7 +98,7 @@ impl Builder {
 }
 
 impl FetchRequest {
-    /// The header's first value.
+    /// Returns the header's first value.
     pub fn header(&self, name: &str) -> Option<String> {
         find_header(&self.headers, name)
     }

@@ -5,19 +5,19 @@ use crate::{
     ResponseVerdict, Result, Verdict,
 };
 
-/// A plugin. The node calls only the hooks that the [`#[plugin]`](crate::plugin) block defines.
+/// A plugin and its hooks. The node calls only the hooks that the [`#[plugin]`](crate::plugin) block defines.
 ///
-/// Each instance holds one value, and the hooks of one request may run in different instances. Pass values between
-/// hooks with [`Request::set_state`]. If a hook returns an error or panics, its edits are discarded and the
-/// plugin's `on_error` applies.
+/// Each instance of the component holds one value of this type, and the hooks of one request may run in different
+/// instances. Pass values between hooks with [`Request::set_state`]. If a hook returns an error or panics, its edits
+/// are discarded and the plugin's `on_error` applies.
 #[allow(unused_variables)]
 pub trait Plugin: Sized + 'static {
     /// The implemented hooks. If the compiler reports this as missing, add `#[plugin]` to the impl block.
     const HOOKS: Hooks;
     /// The names of the implemented hooks that [`Hooks`] has no flag for.
     const MORE_HOOKS: &[&str] = &[];
-    /// Set this if [`on_request`](Self::on_request) makes the same check as [`on_authenticate`](Self::on_authenticate).
-    /// `on_request` then runs only at endpoints whose `any_of` does not name the plugin.
+    /// Whether [`on_request`](Self::on_request) makes the same check as [`on_authenticate`](Self::on_authenticate).
+    /// If so, `on_request` runs only at endpoints whose `any_of` does not name the plugin.
     const AUTHENTICATE_REPLACES_REQUEST: bool = false;
 
     /// Creates the plugin in a new instance. It may read secrets and files, but not use `fetch` or `kv`. An error
@@ -26,7 +26,8 @@ pub trait Plugin: Sized + 'static {
 
     /// Identifies the client as a method of `access.any_of`, unless an earlier method has allowed the request. It sees
     /// the client's own headers and target, and may edit only headers, state and log fields. Its edits of headers apply
-    /// only if it allows the request. An error is 503 unless another method allows the request. Needs Piko 0.7.
+    /// only if it allows the request. After an error, the client gets 503 unless another method allows the request.
+    /// Needs Piko 0.7.
     fn on_authenticate(&self, request: &Request) -> Result<Authentication> {
         Ok(Authentication::skip())
     }
@@ -63,8 +64,8 @@ pub trait Plugin: Sized + 'static {
         Ok(())
     }
 
-    /// Edits a response that the node, a policy or another plugin generated, also for a request that was rejected before
-    /// this plugin saw it. Only a 502 or 504 can become a 2xx.
+    /// Edits a response that the node, a policy or another plugin generated, also for a request that was rejected
+    /// before this plugin saw it. Only a 502 or 504 can become a 2xx.
     fn on_local_response(&self, request: &Request, response: &ResponseHead, body: &[u8]) -> Result<()> {
         Ok(())
     }
@@ -102,7 +103,7 @@ impl Authentication {
         Ok(Authentication::Allow(serde_json::to_string(claims)?))
     }
 
-    /// Like [`allow`](Self::allow), for claims that are already JSON text.
+    /// Admits the client like [`allow`](Self::allow), with claims that are already JSON text.
     pub fn allow_json(claims: impl Into<String>) -> Self {
         Authentication::Allow(claims.into())
     }
@@ -112,7 +113,7 @@ impl Authentication {
         Authentication::Skip(None)
     }
 
-    /// Like [`skip`](Self::skip), with a challenge for `WWW-Authenticate`, such as `Bearer`.
+    /// Skips the request like [`skip`](Self::skip), with a challenge for `WWW-Authenticate`, such as `Bearer`.
     pub fn skip_with_challenge(challenge: impl Into<String>) -> Self {
         Authentication::Skip(Some(challenge.into()))
     }
@@ -123,7 +124,7 @@ impl Authentication {
         Authentication::Deny(response)
     }
 
-    /// Parses the claims. None unless the client is admitted.
+    /// Parses the claims. Returns `None` unless the client is admitted.
     pub fn claims<T: serde::de::DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
         match self {
             Authentication::Allow(claims) => serde_json::from_str(claims).map(Some),
@@ -131,7 +132,7 @@ impl Authentication {
         }
     }
 
-    /// The response of a denial.
+    /// Returns the response of a denial.
     pub fn response(&self) -> Option<&Response> {
         match self {
             Authentication::Deny(response) => Some(response),
@@ -139,7 +140,7 @@ impl Authentication {
         }
     }
 
-    /// The status of a denial.
+    /// Returns the status of a denial.
     pub fn status(&self) -> Option<u16> {
         self.response().map(|response| response.status)
     }
@@ -152,14 +153,14 @@ impl From<Response> for Authentication {
 }
 
 impl Listener {
-    /// Parses the verified claims of the agent's token. None without a token.
+    /// Parses the verified claims of the agent's token. Returns `None` if the agent has no token.
     pub fn parse_claims<T: serde::de::DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
         self.claims.as_deref().map(serde_json::from_str).transpose()
     }
 }
 
 impl Admission {
-    /// Refuses, with a reason that the agent or client is shown.
+    /// Refuses the listener or connection, with a reason that the agent or client is shown.
     pub fn deny(reason: impl Into<String>) -> Self {
         Admission::Deny(reason.into())
     }

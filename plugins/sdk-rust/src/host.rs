@@ -37,12 +37,12 @@ macro_rules! __error { ($($arg:tt)+) => { $crate::log::write($crate::log::Level:
 pub mod clock {
     use std::time::Duration;
 
-    /// Time since 1970-01-01 UTC. May jump.
+    /// Returns the time since 1970-01-01 UTC. This clock may jump.
     pub fn unix_time() -> Duration {
         Duration::from_millis(crate::sys::clock::wall_ms())
     }
 
-    /// Time since an arbitrary origin. Never decreases, and is not comparable across nodes.
+    /// Returns the time since an arbitrary origin. It never decreases, and is not comparable across nodes.
     pub fn monotonic() -> Duration {
         Duration::from_nanos(crate::sys::clock::monotonic_ns())
     }
@@ -84,12 +84,13 @@ pub mod metrics {
 pub mod secrets {
     use crate::Result;
 
-    /// The secret's bytes. None if it is not configured.
+    /// Returns the secret's bytes, or `None` if it is not configured.
     pub fn get(name: &str) -> Option<Vec<u8>> {
         crate::sys::secrets::get(name)
     }
 
-    /// The secret as text, without surrounding whitespace. None if it is not configured.
+    /// Returns the secret as text without surrounding whitespace, or `None` if it is not configured. A secret that is
+    /// empty or not UTF-8 is an error.
     pub fn optional(name: &str) -> Result<Option<String>> {
         let Some(bytes) = get(name) else { return Ok(None) };
         match std::str::from_utf8(bytes.trim_ascii()) {
@@ -99,7 +100,7 @@ pub mod secrets {
         }
     }
 
-    /// Like [`optional`], with an error that tells the operator to configure the secret.
+    /// Returns the secret like [`optional`]. If it is missing, the error tells the operator to configure it.
     pub fn require(name: &str) -> Result<String> {
         optional(name)?.ok_or_else(|| format!("secrets.{name}: is required").into())
     }
@@ -109,7 +110,7 @@ pub mod secrets {
 pub mod files {
     use crate::{Result, sys};
 
-    /// The size in bytes. None if the file is not configured.
+    /// Returns the file's size in bytes, or `None` if it is not configured.
     pub fn size(name: &str) -> Option<u64> {
         sys::files::size(name)
     }
@@ -123,10 +124,11 @@ pub mod files {
     pub fn read(name: &str) -> Result<Vec<u8>> {
         let mut contents = Vec::with_capacity(usize::try_from(size(name).unwrap_or(0))?);
         loop {
-            match read_at(name, contents.len() as u64, 1 << 20)? {
-                chunk if chunk.is_empty() => return Ok(contents),
-                chunk => contents.extend(chunk),
+            let chunk = read_at(name, contents.len() as u64, 1 << 20)?;
+            if chunk.is_empty() {
+                return Ok(contents);
             }
+            contents.extend(chunk);
         }
     }
 
@@ -138,17 +140,17 @@ pub mod files {
 
 /// The cluster's endpoints, as known to this node.
 pub mod router {
-    /// Up to `limit` sorted endpoints that start with `prefix` and have an upstream.
+    /// Returns up to `limit` sorted endpoints that start with `prefix` and have an upstream.
     pub fn endpoints(prefix: &str, limit: u32) -> Vec<String> {
         crate::sys::router::endpoints(prefix, limit)
     }
 
-    /// The number of upstreams of an endpoint.
+    /// Returns the number of upstreams of an endpoint.
     pub fn upstreams(endpoint: &str) -> u32 {
         crate::sys::router::upstreams(endpoint)
     }
 
-    /// Up to 1000 sorted IDs of the agents in the cluster that would take a new request for the endpoint, for
+    /// Returns up to 1000 sorted IDs of the agents in the cluster that would take a new request for the endpoint, for
     /// [`Request::set_upstream`](crate::Request::set_upstream). Needs Piko 0.7.
     pub fn upstream_ids(endpoint: &str) -> Vec<String> {
         crate::sys::router::upstream_ids(endpoint)

@@ -1,4 +1,4 @@
-//! SDK for writing Piko plugins in Rust, for contract `piko:plugin@0.2.0`.
+//! The SDK for writing Piko plugins in Rust, for contract `piko:plugin@0.2.0`.
 //!
 //! Implement [`Plugin`] with the hooks that you need, and mark the block with [`#[plugin]`](plugin):
 //!
@@ -56,7 +56,7 @@ pub mod bindings {
     });
 }
 
-// The node's imports, or mocks with the same signatures.
+// The rest of the SDK calls the node through `sys`. Outside WebAssembly, mocks with the same signatures stand in.
 #[cfg(target_arch = "wasm32")]
 use bindings::piko::plugin as sys;
 #[cfg(not(target_arch = "wasm32"))]
@@ -80,7 +80,8 @@ pub use response::ResponseHead;
 pub use serde_json::{self, Value, json};
 pub use store::{cache, counters, kv};
 
-/// Only WebAssembly builds are components. This just keeps the plugin from being reported as dead code.
+/// Keeps the plugin from being reported as dead code. It exports nothing, because only WebAssembly builds are
+/// components.
 #[cfg(not(target_arch = "wasm32"))]
 #[doc(hidden)]
 #[macro_export]

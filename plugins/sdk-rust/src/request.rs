@@ -13,7 +13,7 @@ use crate::{Certificate, Chunk, EditError, Protocol, Result, Verdict, body, sys}
 pub struct Request<'a>(pub(crate) &'a sys::http::Request);
 
 impl Request<'_> {
-    /// The method, such as `GET`.
+    /// Returns the method, such as `GET`.
     pub fn method(&self) -> String {
         self.0.method()
     }
@@ -23,19 +23,19 @@ impl Request<'_> {
         edit("set_method", method, self.0.set_method(method))
     }
 
-    /// The target, such as `/a/b?c=d`, neither decoded nor normalized.
+    /// Returns the target, such as `/a/b?c=d`, neither decoded nor normalized.
     pub fn path_with_query(&self) -> String {
         self.0.path_with_query()
     }
 
-    /// The target without its query, neither decoded nor normalized.
+    /// Returns the target without its query, neither decoded nor normalized.
     pub fn path(&self) -> String {
         let mut target = self.path_with_query();
         target.truncate(target.find('?').unwrap_or(target.len()));
         target
     }
 
-    /// The first value of a query parameter, decoded.
+    /// Returns the first value of a query parameter, decoded.
     pub fn query(&self, name: &str) -> Option<String> {
         let target = self.path_with_query();
         let mut pairs = form_urlencoded::parse(target.split_once('?')?.1.as_bytes());
@@ -47,12 +47,12 @@ impl Request<'_> {
         edit("set_path_with_query", "", self.0.set_path_with_query(target))
     }
 
-    /// The Host header or `:authority`, including the port. Empty if the client sent none.
+    /// Returns the Host header or `:authority`, including the port. It is empty if the client sent none.
     pub fn authority(&self) -> String {
         self.0.authority()
     }
 
-    /// The authority in lowercase, without the port or a trailing dot.
+    /// Returns the authority in lowercase, without the port or a trailing dot.
     pub fn host(&self) -> String {
         let mut host = self.authority();
         let name = match host.rsplit_once(':') {
@@ -64,48 +64,48 @@ impl Request<'_> {
         host
     }
 
-    /// `http` or `https`.
+    /// Returns the scheme, which is `http` or `https`.
     pub fn scheme(&self) -> String {
         self.0.scheme()
     }
 
-    /// The client's IP address. Behind trusted load balancers, this is the nearest untrusted address.
+    /// Returns the client's IP address. Behind trusted load balancers, this is the nearest untrusted address.
     pub fn client_ip(&self) -> String {
         self.0.client_ip()
     }
 
-    /// Whether this is an HTTP request or a connection.
+    /// Returns the protocol, which distinguishes an HTTP request from a connection.
     pub fn protocol(&self) -> Protocol {
         self.0.protocol()
     }
 
-    /// None for the default tenant.
+    /// Returns the request's tenant, or `None` for the default tenant.
     pub fn tenant(&self) -> Option<String> {
         self.0.tenant()
     }
 
-    /// The server name in the client's TLS handshake with this node.
+    /// Returns the server name in the client's TLS handshake with this node.
     pub fn sni(&self) -> Option<String> {
         self.0.sni()
     }
 
-    /// The client certificate, if the node verified one.
+    /// Returns the client certificate, if the node verified one.
     pub fn client_certificate(&self) -> Option<Certificate> {
         self.0.client_certificate()
     }
 
-    /// Parses the claims of the token that the node verified. None without a token.
+    /// Parses the claims of the token that the node verified. Returns `None` if there is no such token.
     pub fn claims<T: DeserializeOwned>(&self) -> serde_json::Result<Option<T>> {
         self.0.claims().as_deref().map(serde_json::from_str).transpose()
     }
 
-    /// The token that [`claims`](Self::claims) are from. None unless the operator has set `token: true` for this plugin.
-    /// Needs Piko 0.7.
+    /// Returns the token that [`claims`](Self::claims) are from, or `None` unless the operator has set `token: true`
+    /// for this plugin. Needs Piko 0.7.
     pub fn token(&self) -> Option<String> {
         self.0.token()
     }
 
-    /// The target endpoint. None if neither the client nor an earlier plugin named one.
+    /// Returns the target endpoint, or `None` if neither the client nor an earlier plugin named one.
     pub fn endpoint(&self) -> Option<String> {
         self.0.endpoint()
     }
@@ -123,8 +123,9 @@ impl Request<'_> {
     }
 
     /// Prefers one agent of the endpoint for this attempt, in place of `affinity`. `id` is from
-    /// [`ResponseHead::upstream`](crate::ResponseHead::upstream) or [`router::upstream_ids`](crate::router::upstream_ids).
-    /// It grants nothing, so it may come from a client. The error is `InvalidValue` if it does not have the form of an ID.
+    /// [`ResponseHead::upstream`](crate::ResponseHead::upstream) or
+    /// [`router::upstream_ids`](crate::router::upstream_ids). It grants nothing, so it may come from a client. The
+    /// error is `InvalidValue` if it does not have the form of an ID.
     ///
     /// If that agent is absent or unhealthy, another one serves the request. With `strict`, no other one does, and
     /// without the agent the request fails as `no_upstream`. A later change of the endpoint clears the choice. Needs
@@ -135,53 +136,56 @@ impl Request<'_> {
 
     /// Discards the response, and runs this plugin's request hooks again on the request as they first received it. Use
     /// [`set_state`](Self::set_state) to tell them what to change. This declares that the request is safe to repeat,
-    /// whatever its method.
+    /// whatever its method. Unless `with_body` is set, the new attempt has no body.
     ///
-    /// Only in `on_response` and `on_response_body`, and in `on_local_response` for a missing, failed or overloaded
-    /// upstream. The error is `TooLarge` if the node no longer has the whole body, and `Forbidden` after four retries
-    /// or if the request cannot be repeated. The response then stands.
+    /// It works only in `on_response` and `on_response_body`, and in `on_local_response` for a missing, failed or
+    /// overloaded upstream. The error is `TooLarge` if the node no longer has the whole body, and `Forbidden` after
+    /// four retries or if the request cannot be repeated. The response then stands.
     pub fn retry(&self, with_body: bool) -> Result<(), EditError> {
         edit("retry", "", self.0.retry(with_body))
     }
 
-    /// The header's first value.
+    /// Returns the header's first value.
     pub fn header(&self, name: &str) -> Option<String> {
         self.0.header(name).map(text)
     }
 
-    /// The header's first value, byte for byte.
+    /// Returns the header's first value, byte for byte.
     pub fn header_bytes(&self, name: &str) -> Option<Vec<u8>> {
         self.0.header(name)
     }
 
-    /// All values of the header.
+    /// Returns all values of the header.
     pub fn header_all(&self, name: &str) -> Vec<String> {
         self.0.header_all(name).into_iter().map(text).collect()
     }
 
-    /// All headers, with lowercase names.
+    /// Returns all headers, with lowercase names.
     pub fn headers(&self) -> Vec<(String, String)> {
         self.0.headers().into_iter().map(|(name, value)| (name, text(value))).collect()
     }
 
-    /// All headers, byte for byte.
+    /// Returns all headers, byte for byte.
     pub fn headers_bytes(&self) -> Vec<(String, Vec<u8>)> {
         self.0.headers()
     }
 
-    /// The first cookie of this name, undecoded.
+    /// Returns the first cookie of this name, undecoded.
     pub fn cookie(&self, name: &str) -> Option<String> {
         let headers = self.header_all("cookie");
         let mut pairs = headers.iter().flat_map(|header| header.split(';'));
         pairs.find_map(|pair| Some(pair.trim().strip_prefix(name)?.strip_prefix('=')?.to_owned()))
     }
 
-    /// The credentials in `Authorization`, if there is exactly one such header and it has this scheme, such as
-    /// `Bearer`. With several, the plugin and the service might read different ones.
+    /// Returns the credentials in `Authorization`, if there is exactly one such header and it has this scheme, such as
+    /// `Bearer`. With several headers, the plugin and the service might read different ones.
     pub fn authorization(&self, scheme: &str) -> Option<String> {
         let [header] = <[String; 1]>::try_from(self.header_all("authorization")).ok()?;
         let (given, credentials) = header.trim().split_once(' ')?;
-        given.eq_ignore_ascii_case(scheme).then(|| credentials.trim_start().to_owned())
+        if !given.eq_ignore_ascii_case(scheme) {
+            return None;
+        }
+        Some(credentials.trim_start().to_owned())
     }
 
     /// Replaces all values of the header.
@@ -204,19 +208,20 @@ impl Request<'_> {
         edit("set_body", "", self.0.set_body(body.as_ref()))
     }
 
-    /// The verdict that passes the body to `on_request_body`, or only its first `max_body` bytes if it is larger.
+    /// Returns the verdict that passes the body to `on_request_body`, or only its first `max_body` bytes if it is
+    /// larger.
     pub fn read_start_of_body(&self) -> Result<Verdict> {
         edit("read_start_of_body", "", self.0.allow_partial_body())?;
         Ok(Verdict::ReadBody)
     }
 
-    /// Whether `on_request_body` received only the start of the body.
+    /// Returns whether `on_request_body` received only the start of the body.
     pub fn is_body_partial(&self) -> bool {
         self.0.is_body_partial()
     }
 
-    /// Passes the body through `transform` as it streams. That returns the bytes to send in place of each chunk, and
-    /// may keep state. An error aborts the request. See [`body`].
+    /// Passes the body through `transform` as it streams. The transform returns the bytes to send in place of each
+    /// chunk, and may keep state. An error aborts the request. See [`body`].
     pub fn transform_body(
         &self,
         transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>> + 'static,
@@ -231,17 +236,18 @@ impl Request<'_> {
         edit("set_response_header", name, self.0.set_response_header(name, value.as_ref()))
     }
 
-    /// Like [`set_response_header`](Self::set_response_header), but keeps existing values, as `set-cookie` requires.
+    /// Adds a header to the eventual response. Unlike [`set_response_header`](Self::set_response_header), it keeps
+    /// existing values, as `set-cookie` requires.
     pub fn append_response_header(&self, name: &str, value: impl AsRef<[u8]>) -> Result<(), EditError> {
         edit("append_response_header", name, self.0.append_response_header(name, value.as_ref()))
     }
 
-    /// A value that any plugin stored earlier in this request, as text.
+    /// Returns a value that any plugin stored earlier in this request, as text.
     pub fn state(&self, key: &str) -> Option<String> {
         self.0.state(key).map(text)
     }
 
-    /// A value that any plugin stored earlier in this request, byte for byte.
+    /// Returns a value that any plugin stored earlier in this request, byte for byte.
     pub fn state_bytes(&self, key: &str) -> Option<Vec<u8>> {
         self.0.state(key)
     }

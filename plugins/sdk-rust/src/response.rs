@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::error::edit;
 use crate::{Chunk, EditError, Request, Response, ResponseVerdict, Result, Verdict, body, sys};
 
-/// Converts without copying if the bytes are UTF-8.
+/// Converts bytes to a string, replacing invalid UTF-8. Valid bytes are not copied.
 pub(crate) fn text(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
 }
@@ -16,22 +16,22 @@ pub(crate) fn find_header(headers: &[(String, Vec<u8>)], name: &str) -> Option<S
 }
 
 impl Response {
-    /// A response without headers or a body.
+    /// Creates a response without headers or a body.
     pub fn new(status: u16) -> Self {
         Response { status, headers: Vec::new(), body: Vec::new() }
     }
 
-    /// A plain text response.
+    /// Creates a plain text response.
     pub fn text(status: u16, body: impl Into<String>) -> Self {
         Response::new(status).with_header("content-type", "text/plain; charset=utf-8").with_body(body.into())
     }
 
-    /// A JSON response. Build the body with [`json!`](crate::json).
+    /// Creates a JSON response. Build the body with [`json!`](crate::json).
     pub fn json(status: u16, body: &Value) -> Self {
         Response::new(status).with_header("content-type", "application/json").with_body(body.to_string())
     }
 
-    /// A 302 redirect.
+    /// Creates a 302 redirect.
     pub fn redirect(location: &str) -> Self {
         Response::new(302).with_header("location", location)
     }
@@ -49,7 +49,7 @@ impl Response {
         Response { body: body.into(), ..self }
     }
 
-    /// Whether the status is 2xx.
+    /// Returns whether the status is 2xx.
     pub fn is_success(&self) -> bool {
         (200..300).contains(&self.status)
     }
@@ -63,12 +63,12 @@ impl Response {
         }
     }
 
-    /// The header's first value.
+    /// Returns the header's first value.
     pub fn header(&self, name: &str) -> Option<String> {
         find_header(&self.headers, name)
     }
 
-    /// The body, with invalid UTF-8 replaced.
+    /// Returns the body, with invalid UTF-8 replaced.
     pub fn body_text(&self) -> String {
         text(self.body.clone())
     }
@@ -95,7 +95,7 @@ impl From<Response> for ResponseVerdict {
 }
 
 impl Verdict {
-    /// The plugin's response, if it responds.
+    /// Returns the plugin's response, if it responds.
     pub fn response(&self) -> Option<&Response> {
         match self {
             Verdict::Respond(response) => Some(response),
@@ -103,7 +103,7 @@ impl Verdict {
         }
     }
 
-    /// The status of the plugin's response, if it responds.
+    /// Returns the status of the plugin's response, if it responds.
     pub fn status(&self) -> Option<u16> {
         self.response().map(|response| response.status)
     }
@@ -113,7 +113,7 @@ impl Verdict {
 pub struct ResponseHead<'a>(pub(crate) &'a sys::http::ResponseHead);
 
 impl ResponseHead<'_> {
-    /// The status code.
+    /// Returns the status code.
     pub fn status(&self) -> u16 {
         self.0.status()
     }
@@ -123,38 +123,38 @@ impl ResponseHead<'_> {
         edit("set_status", "", self.0.set_status(status))
     }
 
-    /// The endpoint that responded, which may be a fallback.
+    /// Returns the endpoint that responded, which may be a fallback.
     pub fn endpoint(&self) -> String {
         self.0.endpoint()
     }
 
-    /// The ID of the agent that responded, for [`Request::set_upstream`]. None if no agent did. It is the same on all
-    /// nodes, and has at most 32 letters, digits and `-`. Needs Piko 0.7.
+    /// Returns the ID of the agent that responded, for [`Request::set_upstream`], or `None` if no agent did. The ID is
+    /// the same on all nodes, and has at most 32 letters, digits and `-`. Needs Piko 0.7.
     pub fn upstream(&self) -> Option<String> {
         self.0.upstream()
     }
 
-    /// The header's first value.
+    /// Returns the header's first value.
     pub fn header(&self, name: &str) -> Option<String> {
         self.0.header(name).map(text)
     }
 
-    /// The header's first value, byte for byte.
+    /// Returns the header's first value, byte for byte.
     pub fn header_bytes(&self, name: &str) -> Option<Vec<u8>> {
         self.0.header(name)
     }
 
-    /// All values of the header.
+    /// Returns all values of the header.
     pub fn header_all(&self, name: &str) -> Vec<String> {
         self.0.header_all(name).into_iter().map(text).collect()
     }
 
-    /// All headers, with lowercase names.
+    /// Returns all headers, with lowercase names.
     pub fn headers(&self) -> Vec<(String, String)> {
         self.0.headers().into_iter().map(|(name, value)| (name, text(value))).collect()
     }
 
-    /// All headers, byte for byte.
+    /// Returns all headers, byte for byte.
     pub fn headers_bytes(&self) -> Vec<(String, Vec<u8>)> {
         self.0.headers()
     }
@@ -179,19 +179,20 @@ impl ResponseHead<'_> {
         edit("set_body", "", self.0.set_body(body.as_ref()))
     }
 
-    /// The verdict that passes the body to `on_response_body`, or only its first `max_body` bytes if it is larger.
+    /// Returns the verdict that passes the body to `on_response_body`, or only its first `max_body` bytes if it is
+    /// larger.
     pub fn read_start_of_body(&self) -> Result<ResponseVerdict> {
         edit("read_start_of_body", "", self.0.allow_partial_body())?;
         Ok(ResponseVerdict::ReadBody)
     }
 
-    /// Whether `on_response_body` received only the start of the body.
+    /// Returns whether `on_response_body` received only the start of the body.
     pub fn is_body_partial(&self) -> bool {
         self.0.is_body_partial()
     }
 
-    /// Passes the body through `transform` as it streams. That returns the bytes to send in place of each chunk, and
-    /// may keep state. An error aborts the response. See [`body`].
+    /// Passes the body through `transform` as it streams. The transform returns the bytes to send in place of each
+    /// chunk, and may keep state. An error aborts the response. See [`body`].
     pub fn transform_body(
         &self,
         transform: impl FnMut(&Request, Chunk) -> Result<Vec<u8>> + 'static,
@@ -201,7 +202,7 @@ impl ResponseHead<'_> {
         Ok(())
     }
 
-    /// The error code, such as `no_upstream`, if the node or an agent generated the response.
+    /// Returns the error code, such as `no_upstream`, if the node or an agent generated the response.
     pub fn error_code(&self) -> Option<String> {
         self.0.error_code()
     }

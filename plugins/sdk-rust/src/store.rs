@@ -11,12 +11,12 @@ pub mod cache {
     use super::{Duration, millis};
     use crate::sys;
 
-    /// Returns None if the key is unset, expired or evicted.
+    /// Returns the value, or `None` if the key is unset, expired or evicted.
     pub fn get(key: &str) -> Option<Vec<u8>> {
         sys::cache::get(key)
     }
 
-    /// Like [`get`], as text.
+    /// Returns the value like [`get`], as text in which invalid UTF-8 is replaced.
     pub fn get_text(key: &str) -> Option<String> {
         get(key).map(crate::response::text)
     }
@@ -42,12 +42,12 @@ pub mod kv {
     pub use crate::bindings::piko::plugin::kv::KvError as ErrorKind;
     use crate::sys;
 
-    /// Returns None if the key is unset or expired. A counter reads as its decimal digits.
+    /// Returns the value, or `None` if the key is unset or expired. A counter reads as its decimal digits.
     pub fn get(key: &str) -> Result<Option<Vec<u8>>, Error> {
         sys::kv::get(key).map_err(Error)
     }
 
-    /// Like [`get`], as text.
+    /// Returns the value like [`get`], as text in which invalid UTF-8 is replaced.
     pub fn get_text(key: &str) -> Result<Option<String>, Error> {
         Ok(get(key)?.map(crate::response::text))
     }
@@ -57,7 +57,7 @@ pub mod kv {
         sys::kv::set(key, value.as_ref(), ttl.map(millis)).map_err(Error)
     }
 
-    /// Atomically stores a value unless the key exists, and returns whether it did. For nonces and locks.
+    /// Atomically stores a value unless the key exists, and returns whether it did. Use it for nonces and locks.
     pub fn set_if_absent(key: &str, value: impl AsRef<[u8]>, ttl: Option<Duration>) -> Result<bool, Error> {
         sys::kv::set_if_absent(key, value.as_ref(), ttl.map(millis)).map_err(Error)
     }
@@ -99,11 +99,12 @@ pub mod counters {
     pub struct Count {
         /// The total, including this addition.
         pub value: u64,
-        /// Time until the window ends.
+        /// The time until the window ends.
         pub reset: Duration,
     }
 
-    /// Adds `delta`, which may be 0 to read. Windows are aligned to the wall clock.
+    /// Adds `delta` to the counter's current window, and returns its count. A `delta` of 0 only reads it. Windows are
+    /// aligned to the wall clock.
     pub fn add(key: &str, delta: u64, window: Duration) -> Result<Count, kv::Error> {
         let count = crate::sys::counters::add(key, delta, millis(window)).map_err(kv::Error)?;
         Ok(Count { value: count.value, reset: Duration::from_millis(count.reset_ms) })

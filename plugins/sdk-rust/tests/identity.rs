@@ -1,4 +1,4 @@
-//! Naming the user and choosing the agent, against the mock.
+//! Tests of naming the user and choosing the agent, against the mock.
 
 use piko_plugin_sdk::*;
 

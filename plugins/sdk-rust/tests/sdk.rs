@@ -17,7 +17,7 @@ impl Plugin for Rewrite {
         config.parse()
     }
 
-    /// Mentions fn on_request, which is not a hook here.
+    /// This comment mentions fn on_request, and the body defines `on_listen`. `#[plugin]` must take neither for a hook.
     fn on_response_body(&self, _: &Request, head: &ResponseHead, body: &[u8]) -> Result<ResponseVerdict> {
         fn on_listen() {}
         on_listen();
@@ -119,9 +119,8 @@ fn stored_values_expire_with_the_clock() {
     let minute = Duration::from_secs(60);
     mock::set_time(50);
     cache::set("a", "1", minute);
-    assert!(
-        kv::set_if_absent("a", "1", Some(minute)).unwrap() && !kv::set_if_absent("a", "2", None).unwrap()
-    );
+    assert!(kv::set_if_absent("a", "1", Some(minute)).unwrap());
+    assert!(!kv::set_if_absent("a", "2", None).unwrap());
     assert_eq!(kv::increment("a", 2, None), Ok(3));
     assert_eq!(counters::add("n", 2, minute), Ok(counters::Count { value: 2, reset: minute / 6 }));
     assert_eq!(cache::get_text("a").unwrap(), "1");

@@ -1,4 +1,4 @@
-//! SDK for writing Piko plugins in Rust.
+//! The SDK for writing Piko plugins in Rust, for contract `piko:plugin@0.1.0`.
 //!
 //! ```
 //! use piko_plugin::{Plugin, Request, Verdict, plugin, respond};
@@ -22,7 +22,7 @@
 //!
 //! Cargo features select the exported hooks: `request` (the default), `response`, or both. The contract in
 //! `wit/plugin.wit` lists everything a plugin may call. Its interfaces are the modules [`log`], [`clock`],
-//! [`metrics`], [`kv`], [`router`].
+//! [`metrics`], [`kv`] and [`router`].
 //!
 //! On targets other than wasm32, such as under `cargo test`, the `mock` module replaces the host: tests build
 //! their own [`Request`] and can inspect the plugin's calls.
@@ -64,17 +64,17 @@ use piko::plugin::http as heads;
 )]
 pub type ResponseHead = heads::ResponseHead;
 
-/// A plugin. Each instance holds one value.
+/// A plugin and its hooks. Each instance of the component holds one value of this type.
 pub trait Plugin: Sized + 'static {
     /// Creates the plugin from its `config` text. An error rejects the plugin and is shown to the operator.
     fn new(config: &str) -> Result<Self, String>;
 
-    /// Handles a request. Called if the `request` feature is enabled.
+    /// Handles a request. The node calls it only if the `request` feature is enabled.
     fn on_request(&self, _request: &Request) -> Verdict {
         Verdict::Next
     }
 
-    /// Handles a response head. Called if the `response` feature is enabled.
+    /// Handles a response head. The node calls it only if the `response` feature is enabled.
     fn on_response(&self, _response: &heads::ResponseHead) {}
 }
 
@@ -82,16 +82,20 @@ pub trait Plugin: Sized + 'static {
 /// because the node logs it and values may be secrets.
 pub fn config<T: serde::de::DeserializeOwned>(text: &str) -> Result<T, String> {
     let text = if text.is_empty() { "{}" } else { text };
-    let json: serde_json::Value = serde_json::from_str(text).map_err(|e| e.to_string())?;
-    serde_path_to_error::deserialize(json).map_err(|e| {
-        let key = e.path().to_string();
-        let why = e.inner().to_string();
-        let why = match why.rsplit_once(", expected ") {
-            Some((given, wanted)) if !given.starts_with("unknown field") => format!("expected {wanted}"),
-            _ => why,
-        };
-        if key == "." { why } else { format!("{key}: {why}") }
-    })
+    let json: serde_json::Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    serde_path_to_error::deserialize(json).map_err(|error| describe_without_value(&error))
+}
+
+/// Formats an error as `KEY: REASON`. Serde quotes the rejected value before ", expected", so that part is dropped,
+/// unless it names an unknown key.
+fn describe_without_value(error: &serde_path_to_error::Error<serde_json::Error>) -> String {
+    let key = error.path().to_string();
+    let reason = error.inner().to_string();
+    let reason = match reason.rsplit_once(", expected ") {
+        Some((given, wanted)) if !given.starts_with("unknown field") => format!("expected {wanted}"),
+        _ => reason,
+    };
+    if key == "." { reason } else { format!("{key}: {reason}") }
 }
 
 /// Responds with plain text.
@@ -135,6 +139,7 @@ pub fn __log_panics() {
     }));
 }
 
+/// Defines the type that `plugin!` exports, and implements `init` and the hooks for it.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! __plugin {
@@ -183,6 +188,8 @@ macro_rules! __response_hook {
     };
 }
 
+// `__hooks` has one definition for each set of features. A `cfg` inside the macro would test the features of the
+// plugin's crate instead of this one's.
 #[cfg(all(feature = "request", not(feature = "response")))]
 #[doc(hidden)]
 #[macro_export]

@@ -12,6 +12,7 @@ pub fn plugin(arguments: TokenStream, item: TokenStream) -> TokenStream {
     })
 }
 
+/// Adds the constants `HOOKS` and `MORE_HOOKS` to the impl block, and exports its type after the block.
 fn expand(arguments: &TokenStream, item: TokenStream) -> Result<TokenStream, &'static str> {
     const USAGE: &str = "#[plugin] takes no arguments and belongs on `impl Plugin for YourType { ... }`";
     let mut head: Vec<TokenTree> = item.into_iter().collect();
@@ -19,14 +20,14 @@ fn expand(arguments: &TokenStream, item: TokenStream) -> Result<TokenStream, &'s
         Some(TokenTree::Group(body)) if body.delimiter() == Delimiter::Brace && arguments.is_empty() => body,
         _ => return Err(USAGE),
     };
-    let keyword = head.iter().position(|token| is_ident(token, "for")).ok_or(USAGE)?;
-    let plugin_type: TokenStream = head[keyword + 1..].iter().cloned().collect();
+    let for_keyword = head.iter().position(|token| is_ident(token, "for")).ok_or(USAGE)?;
+    let plugin_type: TokenStream = head[for_keyword + 1..].iter().cloned().collect();
 
-    let (hooks, more) = hooks(body.stream())?;
+    let (unions, more_hooks) = find_hooks(body.stream())?;
     let mut items = body.stream();
     items.extend(code(&format!(
-        "const HOOKS: ::piko_plugin_sdk::Hooks = ::piko_plugin_sdk::Hooks::empty(){hooks};
-         const MORE_HOOKS: &[&str] = &{more:?};"
+        "const HOOKS: ::piko_plugin_sdk::Hooks = ::piko_plugin_sdk::Hooks::empty(){unions};
+         const MORE_HOOKS: &[&str] = &{more_hooks:?};"
     )));
     let mut extended = Group::new(Delimiter::Brace, items);
     extended.set_span(body.span());
@@ -37,20 +38,20 @@ fn expand(arguments: &TokenStream, item: TokenStream) -> Result<TokenStream, &'s
     Ok(output)
 }
 
-/// Returns a `.union(...)` call for each hook among the items of an impl block, and the names of the hooks that
-/// have no flag.
-fn hooks(items: TokenStream) -> Result<(String, Vec<String>), &'static str> {
+/// Finds the hooks among the items of an impl block. Returns a `.union(...)` call for each hook that has a flag in
+/// `Hooks`, and the names of the other hooks.
+fn find_hooks(items: TokenStream) -> Result<(String, Vec<String>), &'static str> {
     let tokens = flatten(items);
-    let mut hooks = String::new();
-    let mut more = Vec::new();
+    let mut unions = String::new();
+    let mut more_hooks = Vec::new();
     for pair in tokens.windows(2) {
         match pair {
             [keyword, TokenTree::Ident(name)] if is_ident(keyword, "fn") => {
                 let name = name.to_string().trim_start_matches("r#").to_uppercase();
                 if matches!(name.as_str(), "ON_AUTHENTICATE" | "ON_LOCAL_RESPONSE" | "ON_UNLOAD") {
-                    more.push(name.to_lowercase().replace('_', "-"));
+                    more_hooks.push(name.to_lowercase().replace('_', "-"));
                 } else if name.starts_with("ON_") {
-                    hooks += &format!(".union(::piko_plugin_sdk::Hooks::{name})");
+                    unions += &format!(".union(::piko_plugin_sdk::Hooks::{name})");
                 }
             }
             // A hook that a macro generates would be invisible here, and never be called.
@@ -60,7 +61,7 @@ fn hooks(items: TokenStream) -> Result<(String, Vec<String>), &'static str> {
             _ => {}
         }
     }
-    Ok((hooks, more))
+    Ok((unions, more_hooks))
 }
 
 /// Unwraps the invisible groups that `macro_rules!` puts around its arguments.

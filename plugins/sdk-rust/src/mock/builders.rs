@@ -7,9 +7,9 @@ use crate::response::find_header;
 use crate::{Certificate, Listener, Protocol, Request, ResponseHead};
 
 impl Request<'static> {
-    /// A mock request from 127.0.0.1 to `http://localhost`.
+    /// Creates a mock request from 127.0.0.1 to `http://localhost`.
     pub fn new(method: &str, target: &str) -> Self {
-        // Leaked, because in a node the request is borrowed from the host.
+        // The data is leaked because `Request` holds only a reference, which a real node would lend it.
         Request(Box::leak(Box::default())).with(|request| {
             request.method = method.into();
             request.path_with_query = target.into();
@@ -19,17 +19,17 @@ impl Request<'static> {
         })
     }
 
-    /// A mock GET request.
+    /// Creates a mock GET request.
     pub fn get(target: &str) -> Self {
         Request::new("GET", target)
     }
 
-    /// A mock POST request. Pass its body to `on_request_body`.
+    /// Creates a mock POST request. Pass its body to `on_request_body`.
     pub fn post(target: &str) -> Self {
         Request::new("POST", target)
     }
 
-    /// A mock TCP connection.
+    /// Creates a mock TCP connection.
     pub fn tcp(endpoint: &str) -> Self {
         let request = Request::get(&format!("/_piko/v1/tcp/{endpoint}"));
         request.with_endpoint(endpoint).with(|request| request.is_tcp = true)
@@ -93,39 +93,40 @@ impl Request<'static> {
         self.with(|request| request.is_body_partial = true)
     }
 
-    /// The first value that the plugin set for a header of the response.
+    /// Returns the first value that the plugin set for a header of the response.
     pub fn response_header(&self, name: &str) -> Option<String> {
         find_header(&self.0.0.borrow().response_headers, name)
     }
 
-    /// The fallbacks that the plugin set.
+    /// Returns the fallbacks that the plugin set.
     pub fn fallbacks(&self) -> Vec<String> {
         self.0.0.borrow().fallbacks.clone()
     }
 
-    /// The agent that the plugin chose, and whether the choice is strict.
+    /// Returns the agent that the plugin chose, and whether the choice is strict.
     pub fn chosen_upstream(&self) -> Option<(String, bool)> {
         self.0.0.borrow().upstream.clone()
     }
 
-    /// The `with_body` of each retry that succeeded. The mock neither undoes edits nor runs hooks again.
+    /// Returns the `with_body` argument of each retry that succeeded. The mock neither undoes edits nor runs hooks
+    /// again.
     pub fn retries(&self) -> Vec<bool> {
         self.0.0.borrow().retries.clone()
     }
 
-    /// An access log field that the plugin set.
+    /// Returns an access log field that the plugin set.
     pub fn log_field(&self, key: &str) -> Option<String> {
         self.0.0.borrow().log_fields.get(key).cloned()
     }
 
-    /// The body that the plugin set.
+    /// Returns the body that the plugin set.
     pub fn replaced_body(&self) -> Option<Vec<u8>> {
         self.0.0.borrow().body.clone()
     }
 }
 
 impl ResponseHead<'static> {
-    /// A mock response.
+    /// Creates a mock response.
     pub fn new(status: u16) -> Self {
         let head = ResponseHead(Box::leak(Box::default()));
         head.0.0.borrow_mut().status = status;
@@ -162,14 +163,14 @@ impl ResponseHead<'static> {
         self
     }
 
-    /// The body that the plugin set.
+    /// Returns the body that the plugin set.
     pub fn replaced_body(&self) -> Option<Vec<u8>> {
         self.0.0.borrow().body.clone()
     }
 }
 
 impl Listener {
-    /// A mock HTTP listener of an agent at 127.0.0.1 without a token.
+    /// Creates a mock HTTP listener of an agent at 127.0.0.1 without a token.
     pub fn new(endpoint: &str) -> Self {
         Listener {
             endpoint: endpoint.into(),
@@ -185,7 +186,7 @@ impl Listener {
 }
 
 impl Certificate {
-    /// A mock certificate with only a subject.
+    /// Creates a mock certificate with only a subject.
     pub fn new(subject: &str) -> Self {
         Certificate {
             subject: subject.into(),

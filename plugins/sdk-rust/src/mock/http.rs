@@ -8,6 +8,7 @@ use crate::{Certificate, EditErrorKind as Kind, Protocol};
 type Edit = Result<(), Kind>;
 type Headers = Vec<(String, Vec<u8>)>;
 
+/// The headers that a plugin may not edit, in addition to `x-piko-*`.
 const RESERVED: &str =
     "host connection content-length transfer-encoding upgrade te trailer keep-alive proxy-connection expect";
 
@@ -45,14 +46,14 @@ pub(super) fn set(headers: &mut Headers, name: &str, value: &[u8]) -> Edit {
     append(headers, name, value)
 }
 
-/// Methods that return a copy of the field with the same name.
+/// Defines methods that return a copy of the field with the same name.
 macro_rules! getters {
     ($($field:ident: $type:ty),*) => {
         $(pub fn $field(&self) -> $type { self.0.borrow().$field.clone() })*
     };
 }
 
-/// The methods that requests and responses share.
+/// Defines the methods that requests and responses share.
 macro_rules! message_methods {
     () => {
         getters!(headers: Headers, is_body_partial: bool);
@@ -111,9 +112,10 @@ pub(super) struct RequestData {
     pub claims: Option<String>,
     pub token: Option<String>,
     pub endpoint: Option<String>,
-    /// The ID and `strict`.
+    /// The ID of the agent that the plugin chose, and whether the choice is strict.
     pub upstream: Option<(String, bool)>,
     pub fallbacks: Vec<String>,
+    /// The `with_body` argument of each retry that succeeded.
     pub retries: Vec<bool>,
     pub headers: Headers,
     pub body: Option<Vec<u8>>,
@@ -135,7 +137,8 @@ impl Request {
 
     pub fn set_method(&self, method: &str) -> Edit {
         ensure(http::Method::try_from(method).is_ok(), Kind::InvalidValue)?;
-        ensure(![method, &self.method()].iter().any(|m| matches!(*m, "HEAD" | "CONNECT")), Kind::Forbidden)?;
+        let affects_framing = |method: &str| matches!(method, "HEAD" | "CONNECT");
+        ensure(!affects_framing(method) && !affects_framing(&self.method()), Kind::Forbidden)?;
         self.0.borrow_mut().method = method.to_owned();
         Ok(())
     }
@@ -231,7 +234,8 @@ impl ResponseHead {
 
     pub fn set_status(&self, status: u16) -> Edit {
         ensure((200..600).contains(&status), Kind::InvalidValue)?;
-        ensure(![status, self.status()].iter().any(|s| matches!(s, 204 | 205 | 304)), Kind::Forbidden)?;
+        let affects_framing = |status| matches!(status, 204 | 205 | 304);
+        ensure(!affects_framing(status) && !affects_framing(self.status()), Kind::Forbidden)?;
         self.0.borrow_mut().status = status;
         Ok(())
     }

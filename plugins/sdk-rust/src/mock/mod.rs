@@ -3,6 +3,8 @@
 //! Build a [`Request`](crate::Request) with `Request::get` and its `with_*` methods, and call a hook directly. The
 //! mock validates each edit like a node, but does not enforce totals or which hook may make an edit.
 
+// This file has the functions that a test calls, and `builders` creates the arguments of hooks. `sys` and `http` stand
+// in for the generated bindings, and `node` holds the state that `sys` shares with this file.
 mod builders;
 mod http;
 mod node;
@@ -27,7 +29,7 @@ pub fn backend(name: &str, handler: impl Fn(&FetchRequest) -> Result<Response, E
     with(|node| node.backends.insert(name.to_owned(), Rc::new(handler)));
 }
 
-/// The requests that a backend has received, including detached ones.
+/// Returns the requests that a backend has received, including detached ones.
 pub fn fetches(backend: &str) -> Vec<FetchRequest> {
     with(|node| node.fetches.get(backend).cloned().unwrap_or_default())
 }
@@ -76,21 +78,23 @@ pub fn store_down(down: bool) {
 /// Passes a body through the transform that a hook has registered. Returns the output for each chunk.
 pub fn transform(request: &crate::Request, chunks: &[impl AsRef<[u8]>]) -> Result<Vec<Vec<u8>>> {
     let mut output = Vec::new();
-    for (i, chunk) in chunks.iter().enumerate() {
-        output.push(crate::body::run(request, chunk.as_ref().to_vec(), i + 1 == chunks.len())?);
-        if with(|node| std::mem::take(&mut node.is_finished)) {
+    for (index, chunk) in chunks.iter().enumerate() {
+        let is_last = index + 1 == chunks.len();
+        output.push(crate::body::run(request, chunk.as_ref().to_vec(), is_last)?);
+        let is_finished = with(|node| std::mem::take(&mut node.is_finished));
+        if is_finished {
             break;
         }
     }
     Ok(output)
 }
 
-/// The lines that the plugin has logged.
+/// Returns the lines that the plugin has logged.
 pub fn logs() -> Vec<(Level, String)> {
     with(|node| node.logs.clone())
 }
 
-/// The value of a counter in [`metrics`](crate::metrics).
+/// Returns the value of a counter in [`metrics`](crate::metrics).
 pub fn metric(name: &str) -> u64 {
     with(|node| node.metrics.get(name).copied().unwrap_or(0))
 }

@@ -23,18 +23,19 @@ pub(super) struct Node {
     pub logs: Vec<(Level, String)>,
     pub wall: Duration,
     pub monotonic: Duration,
-    /// How many random bytes have been returned.
+    /// The number of random bytes returned so far, from which the next byte is derived.
     pub random: u64,
     pub cache: BTreeMap<String, Entry>,
     pub kv: BTreeMap<String, Entry>,
     pub store_down: bool,
     pub trailers: Vec<(String, Vec<u8>)>,
-    /// A transform has ended its body early.
+    /// Whether a transform has ended its body early.
     pub is_finished: bool,
 }
 
 pub(super) struct Entry {
     pub value: Vec<u8>,
+    /// The time on the monotonic clock at which the entry expires, if it ever does.
     expires: Option<Duration>,
 }
 

@@ -55,7 +55,7 @@ pub mod files {
 
 pub mod log {
     pub fn write(level: crate::log::Level, message: &str) {
-        // Shown when a test fails.
+        // `cargo test` shows this output when a test fails.
         eprintln!("{level:?}: {message}");
         super::with(|node| node.logs.push((level, message.to_owned())));
     }
@@ -135,11 +135,15 @@ pub mod random {
 
     /// Returns the same sequence in every test, so that tests are repeatable.
     pub fn bytes(len: u32) -> Vec<u8> {
-        let next = |node: &mut crate::mock::node::Node| {
-            node.random += 1;
-            BuildHasherDefault::<DefaultHasher>::default().hash_one(node.random) as u8
-        };
-        super::with(|node| (0..len).map(|_| next(node)).collect())
+        let hasher = BuildHasherDefault::<DefaultHasher>::default();
+        super::with(|node| {
+            let mut bytes = Vec::new();
+            for _ in 0..len {
+                node.random += 1;
+                bytes.push(hasher.hash_one(node.random) as u8);
+            }
+            bytes
+        })
     }
 }
 
@@ -190,7 +194,11 @@ pub mod kv {
     }
 
     pub fn set_if_absent(key: &str, value: &[u8], ttl_ms: Option<u64>) -> Result<bool, ErrorKind> {
-        if get(key)?.is_some() { Ok(false) } else { set(key, value, ttl_ms).map(|()| true) }
+        if get(key)?.is_some() {
+            return Ok(false);
+        }
+        set(key, value, ttl_ms)?;
+        Ok(true)
     }
 
     pub fn delete(key: &str) -> Result<(), ErrorKind> {

@@ -7,7 +7,7 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::EditError;
 
-/// Reserved headers in addition to `x-piko-*`, as listed in the contract's `edit-error`.
+/// The reserved headers in addition to `x-piko-*`, as listed in the contract's `edit-error`.
 const FORBIDDEN: [&str; 10] = [
     "host",
     "connection",
@@ -26,17 +26,17 @@ const FORBIDDEN: [&str; 10] = [
 pub struct Fields(RefCell<HeaderMap>);
 
 impl Fields {
-    /// The header's first value. Names are case-insensitive.
+    /// Returns the header's first value. Names are case-insensitive.
     pub fn header(&self, name: &str) -> Option<Vec<u8>> {
         self.0.borrow().get(name).map(|value| value.as_bytes().to_vec())
     }
 
-    /// All values of the header.
+    /// Returns all values of the header.
     pub fn header_all(&self, name: &str) -> Vec<Vec<u8>> {
         self.0.borrow().get_all(name).iter().map(|value| value.as_bytes().to_vec()).collect()
     }
 
-    /// All headers, with lowercase names.
+    /// Returns all headers, with lowercase names.
     pub fn headers(&self) -> Vec<(String, Vec<u8>)> {
         let owned =
             |(name, value): (&HeaderName, &HeaderValue)| (name.to_string(), value.as_bytes().to_vec());
@@ -45,45 +45,46 @@ impl Fields {
 
     /// Replaces all values of the header.
     pub fn set_header(&self, name: &str, value: &[u8]) -> Result<(), EditError> {
-        let name = checked(name)?;
-        let value = field(value)?;
+        let name = editable_name(name)?;
+        let value = valid_value(value)?;
         self.0.borrow_mut().insert(name, value);
         Ok(())
     }
 
     /// Appends a value.
     pub fn append_header(&self, name: &str, value: &[u8]) -> Result<(), EditError> {
-        let name = checked(name)?;
-        let value = field(value)?;
+        let name = editable_name(name)?;
+        let value = valid_value(value)?;
         self.0.borrow_mut().append(name, value);
         Ok(())
     }
 
     /// Removes all values of the header.
     pub fn remove_header(&self, name: &str) -> Result<(), EditError> {
-        self.0.borrow_mut().remove(checked(name)?);
+        let name = editable_name(name)?;
+        self.0.borrow_mut().remove(name);
         Ok(())
     }
 
     /// Adds an incoming header, which may be a reserved one.
-    fn came(&self, name: &str, value: &[u8]) {
+    fn add_incoming(&self, name: &str, value: &[u8]) {
         let name = HeaderName::try_from(name).expect("the test gives the name of a field");
         let value = HeaderValue::try_from(value).expect("the test gives what a field can have");
         self.0.borrow_mut().append(name, value);
     }
 }
 
-fn checked(name: &str) -> Result<HeaderName, EditError> {
+fn editable_name(name: &str) -> Result<HeaderName, EditError> {
     let name = HeaderName::try_from(name).map_err(|_| EditError::InvalidName)?;
-    let ours = FORBIDDEN.contains(&name.as_str()) || name.as_str().starts_with("x-piko-");
-    if ours { Err(EditError::Forbidden) } else { Ok(name) }
+    let is_reserved = FORBIDDEN.contains(&name.as_str()) || name.as_str().starts_with("x-piko-");
+    if is_reserved { Err(EditError::Forbidden) } else { Ok(name) }
 }
 
-fn field(value: &[u8]) -> Result<HeaderValue, EditError> {
+fn valid_value(value: &[u8]) -> Result<HeaderValue, EditError> {
     HeaderValue::try_from(value).map_err(|_| EditError::InvalidValue)
 }
 
-/// A request head. Defaults to plain HTTP from 127.0.0.1 to `localhost`.
+/// The head of a request. By default, it is plain HTTP from 127.0.0.1 to `localhost`.
 #[derive(Debug, Clone)]
 pub struct Request {
     method: String,
@@ -118,7 +119,7 @@ impl Request {
 
     /// Test helper: adds a header from the client.
     pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> Request {
-        self.fields.came(name, value.as_ref());
+        self.fields.add_incoming(name, value.as_ref());
         self
     }
 
@@ -147,49 +148,49 @@ impl Request {
         Request { claims: Some(json.into()), ..self }
     }
 
-    /// The method, such as `GET`.
+    /// Returns the method, such as `GET`.
     pub fn method(&self) -> String {
         self.method.clone()
     }
 
-    /// The target, such as `/a/b?c=d`.
+    /// Returns the target, such as `/a/b?c=d`.
     pub fn path_with_query(&self) -> String {
         self.target.clone()
     }
 
-    /// The host with its port.
+    /// Returns the host with its port.
     pub fn authority(&self) -> String {
         self.authority.clone()
     }
 
-    /// The scheme, `http` or `https`.
+    /// Returns the scheme, `http` or `https`.
     pub fn scheme(&self) -> String {
         self.scheme.clone()
     }
 
-    /// The client's address.
+    /// Returns the client's address.
     pub fn client_ip(&self) -> String {
         self.client_ip.clone()
     }
 
-    /// The target endpoint.
+    /// Returns the target endpoint.
     pub fn endpoint(&self) -> Option<String> {
         self.endpoint.borrow().clone()
     }
 
     /// Routes the request to another endpoint.
     pub fn set_endpoint(&self, id: &str) -> Result<(), EditError> {
-        let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c);
-        let name = |part: &str| (1..=128).contains(&part.len()) && part.chars().all(allowed);
-        // `tenant/endpoint` or `endpoint`.
-        if id.split('/').count() > 2 || !id.split('/').all(name) {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.~".contains(c);
+        let is_name = |part: &str| (1..=128).contains(&part.len()) && part.chars().all(is_allowed);
+        // The ID is `tenant/endpoint` or `endpoint`.
+        if id.split('/').count() > 2 || !id.split('/').all(is_name) {
             return Err(EditError::InvalidName);
         }
         *self.endpoint.borrow_mut() = Some(id.into());
         Ok(())
     }
 
-    /// The claims of the client's token.
+    /// Returns the claims of the client's token.
     pub fn claims(&self) -> Option<Vec<u8>> {
         self.claims.clone()
     }
@@ -219,31 +220,33 @@ impl ResponseHead {
 
     /// Test helper: adds a header from the service.
     pub fn with_header(self, name: &str, value: impl AsRef<[u8]>) -> ResponseHead {
-        self.fields.came(name, value.as_ref());
+        self.fields.add_incoming(name, value.as_ref());
         self
     }
 
-    /// The status code.
+    /// Returns the status code.
     pub fn status(&self) -> u16 {
         self.status.get()
     }
 
     /// Changes the status code.
     pub fn set_status(&self, status: u16) -> Result<(), EditError> {
-        // These statuses have no body, but the service has already framed its response.
-        let frames = |status| matches!(status, 100..=199 | 204 | 205 | 304);
-        match status {
-            same if same == self.status() => Ok(()),
-            200..=599 if !frames(status) && !frames(self.status()) => {
-                self.status.set(status);
-                Ok(())
-            }
-            200..=599 => Err(EditError::Forbidden),
-            _ => Err(EditError::InvalidValue),
+        if status == self.status() {
+            return Ok(());
         }
+        if !(200..=599).contains(&status) {
+            return Err(EditError::InvalidValue);
+        }
+        // These statuses have no body, but the service has already framed its response.
+        let affects_framing = |status| matches!(status, 100..=199 | 204 | 205 | 304);
+        if affects_framing(status) || affects_framing(self.status()) {
+            return Err(EditError::Forbidden);
+        }
+        self.status.set(status);
+        Ok(())
     }
 
-    /// The endpoint that responded.
+    /// Returns the endpoint that responded.
     pub fn endpoint(&self) -> String {
         self.endpoint.clone()
     }

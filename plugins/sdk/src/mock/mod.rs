@@ -11,6 +11,7 @@
 //! assert_eq!(router::upstreams("shop"), 1);
 //! ```
 
+// `heads` has the arguments of hooks, and `node` has the interfaces that a plugin calls.
 mod heads;
 mod node;
 

@@ -8,21 +8,21 @@ thread_local! {
     static NODE: RefCell<Node> = RefCell::default();
 }
 
-/// Recorded calls and the state that plugins can query.
+/// The recorded calls, and the state that plugins can query.
 #[derive(Default)]
 struct Node {
     logged: Vec<String>,
     counters: HashMap<String, u64>,
     endpoints: BTreeMap<String, u32>,
-    kept: HashMap<String, Kept>,
-    /// Time since the test started. Only [`pass`] advances it.
+    entries: HashMap<String, Entry>,
+    /// The time since the test started. Only [`pass`] advances it.
     now: Duration,
 }
 
 /// A `kv` entry.
-struct Kept {
+struct Entry {
     value: Value,
-    until: Option<Duration>,
+    expires: Option<Duration>,
 }
 
 enum Value {
@@ -31,19 +31,21 @@ enum Value {
 }
 
 impl Node {
-    fn kept(&mut self, key: &str) -> Option<&mut Kept> {
+    /// Returns the key's entry, after removing all entries that have expired.
+    fn live_entry(&mut self, key: &str) -> Option<&mut Entry> {
         let now = self.now;
-        self.kept.retain(|_, kept| kept.until.is_none_or(|until| now < until));
-        self.kept.get_mut(key)
+        self.entries.retain(|_, entry| entry.expires.is_none_or(|expires| now < expires));
+        self.entries.get_mut(key)
     }
 
-    fn until(&self, ttl_ms: Option<u64>) -> Option<Duration> {
+    fn expiry(&self, ttl_ms: Option<u64>) -> Option<Duration> {
         ttl_ms.map(|ttl| self.now + Duration::from_millis(ttl))
     }
 }
 
-fn node<T>(ask: impl FnOnce(&mut Node) -> T) -> T {
-    NODE.with_borrow_mut(ask)
+/// Runs `f` on this thread's node.
+fn node<T>(f: impl FnOnce(&mut Node) -> T) -> T {
+    NODE.with_borrow_mut(f)
 }
 
 /// Test helper: sets the endpoints that have upstreams. Each occurrence of a name adds one upstream.
@@ -61,12 +63,12 @@ pub fn pass(time: Duration) {
     node(|node| node.now += time);
 }
 
-/// Test helper: the lines logged so far.
+/// Test helper: returns the lines logged so far.
 pub fn logged() -> Vec<String> {
     node(|node| node.logged.clone())
 }
 
-/// Test helper: the value of a plugin counter.
+/// Test helper: returns the value of a plugin counter.
 pub fn counted(name: &str) -> u64 {
     node(|node| node.counters.get(name).copied().unwrap_or_default())
 }
@@ -84,15 +86,15 @@ pub mod log {
 
 /// A clock that advances only through [`pass`](super::pass).
 pub mod clock {
-    /// 2026-01-01 UTC. A fixed start keeps tests deterministic.
-    const BEGAN_MS: u64 = 1_767_225_600_000;
+    /// The start of the wall clock, 2026-01-01 UTC. A fixed start keeps tests deterministic.
+    const START_MS: u64 = 1_767_225_600_000;
 
-    /// Milliseconds since 1970-01-01 UTC.
+    /// Returns the milliseconds since 1970-01-01 UTC.
     pub fn wall_ms() -> u64 {
-        BEGAN_MS + super::node(|node| node.now.as_millis() as u64)
+        START_MS + super::node(|node| node.now.as_millis() as u64)
     }
 
-    /// Nanoseconds since an arbitrary origin.
+    /// Returns the nanoseconds since an arbitrary origin.
     pub fn monotonic_ns() -> u64 {
         super::node(|node| node.now.as_nanos() as u64)
     }
@@ -110,11 +112,11 @@ pub mod metrics {
 pub mod kv {
     pub use crate::piko::plugin::kv::KvError;
 
-    use super::{Kept, Value, node};
+    use super::{Entry, Value, node};
 
-    /// The stored value, unless it was deleted or has expired.
+    /// Returns the stored value, unless it was deleted or has expired.
     pub fn get(key: &str) -> Option<Vec<u8>> {
-        node(|node| match &node.kept(key)?.value {
+        node(|node| match &node.live_entry(key)?.value {
             Value::Bytes(bytes) => Some(bytes.clone()),
             Value::Counter(count) => Some(count.to_string().into_bytes()),
         })
@@ -123,26 +125,26 @@ pub mod kv {
     /// Stores a value.
     pub fn set(key: &str, value: &[u8], ttl_ms: Option<u64>) -> Result<(), KvError> {
         node(|node| {
-            let kept = Kept { value: Value::Bytes(value.into()), until: node.until(ttl_ms) };
-            node.kept.insert(key.into(), kept);
+            let entry = Entry { value: Value::Bytes(value.into()), expires: node.expiry(ttl_ms) };
+            node.entries.insert(key.into(), entry);
         });
         Ok(())
     }
 
     /// Deletes a value.
     pub fn delete(key: &str) {
-        node(|node| node.kept.remove(key));
+        node(|node| node.entries.remove(key));
     }
 
     /// Adds `delta` and returns the new value.
     pub fn increment(key: &str, delta: i64, ttl_ms: Option<u64>) -> Result<i64, KvError> {
-        node(|node| match node.kept(key) {
+        node(|node| match node.live_entry(key) {
             None => {
-                let kept = Kept { value: Value::Counter(delta), until: node.until(ttl_ms) };
-                node.kept.insert(key.into(), kept);
+                let entry = Entry { value: Value::Counter(delta), expires: node.expiry(ttl_ms) };
+                node.entries.insert(key.into(), entry);
                 Ok(delta)
             }
-            Some(Kept { value: Value::Counter(count), .. }) => {
+            Some(Entry { value: Value::Counter(count), .. }) => {
                 *count = count.saturating_add(delta);
                 Ok(*count)
             }
@@ -153,7 +155,7 @@ pub mod kv {
 
 /// The cluster's endpoints.
 pub mod router {
-    /// Endpoints that start with `prefix` and have an upstream.
+    /// Returns up to `limit` sorted endpoints that start with `prefix` and have an upstream.
     pub fn endpoints(prefix: &str, limit: u32) -> Vec<String> {
         super::node(|node| {
             let found = node.endpoints.keys().filter(|name| name.starts_with(prefix));
@@ -161,7 +163,7 @@ pub mod router {
         })
     }
 
-    /// The number of upstreams of an endpoint.
+    /// Returns the number of upstreams of an endpoint.
     pub fn upstreams(endpoint: &str) -> u32 {
         super::node(|node| node.endpoints.get(endpoint).copied().unwrap_or_default())
     }
