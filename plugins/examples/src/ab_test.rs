@@ -6,8 +6,11 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct AbTest {
+    /// The endpoint of group A.
     a: String,
+    /// The endpoint of group B.
     b: String,
+    /// The percentage of new browsers that join group B.
     percent_b: u64,
 }
 

@@ -10,7 +10,8 @@ impl Plugin for Audit {
         Ok(Audit)
     }
 
-    /// With this hook, the plugin also sees the requests that `proxy.auth` or a policy rejects.
+    /// Does nothing itself. Having this hook makes `on_complete` also see the requests that `proxy.auth` or a policy
+    /// rejects.
     fn on_local_response(&self, _: &Request, _: &ResponseHead, _: &[u8]) -> Result<()> {
         Ok(())
     }

@@ -12,6 +12,7 @@ const BANNED: &str = "too many failed logins\n";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Ban {
+    /// The number of 401s in one window after which an address is banned until the window ends.
     failures: u64,
     #[serde(deserialize_with = "config::duration")]
     window: Duration,
@@ -23,21 +24,27 @@ impl Plugin for Ban {
         config.parse()
     }
 
-    /// Sees only the requests that the policy allowed.
+    /// Rejects a banned client whose credentials are right. This hook sees only the requests that the policy allowed.
     fn on_request(&self, request: &Request) -> Result<Verdict> {
-        let is_banned = counters::add(&request.client_ip(), 0, self.window)?.value >= self.failures;
+        // Adding 0 reads the counter.
+        let failures = counters::add(&request.client_ip(), 0, self.window)?.value;
+        let is_banned = failures >= self.failures;
         Ok(if is_banned { Response::text(429, BANNED).into() } else { Verdict::Next })
     }
 
+    /// Counts the policy's 401s, and replaces those of a banned client.
     fn on_local_response(&self, request: &Request, response: &ResponseHead, _: &[u8]) -> Result<()> {
-        if response.status() != 401
-            || counters::add(&request.client_ip(), 1, self.window)?.value <= self.failures
-        {
+        if response.status() != 401 {
             return Ok(());
         }
+        let failures = counters::add(&request.client_ip(), 1, self.window)?.value;
+        if failures <= self.failures {
+            return Ok(());
+        }
+
         // A banned client must get the same response for a wrong password as for the right one.
         for (name, _) in response.headers() {
-            // The node's own headers are protected.
+            // The error is ignored, because the headers that the node reserves cannot be removed.
             let _ = response.remove_header(&name);
         }
         response.set_status(429)?;

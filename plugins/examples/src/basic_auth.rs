@@ -25,13 +25,16 @@ impl Plugin for BasicAuth {
     }
 }
 
+/// Returns the user's name if the request has that user's password.
 fn authenticate(request: &Request) -> Option<String> {
-    let credentials =
-        String::from_utf8(BASE64_STANDARD.decode(request.authorization("Basic")?).ok()?).ok()?;
+    let encoded = request.authorization("Basic")?;
+    let credentials = String::from_utf8(BASE64_STANDARD.decode(encoded).ok()?).ok()?;
     let (user, password) = credentials.split_once(':')?;
-    // Digests have equal lengths, so the comparison does not reveal the password's.
-    let matches = Sha256::digest(password).ct_eq(&Sha256::digest(secrets::require(user).ok()?));
-    bool::from(matches).then(|| user.to_owned())
+
+    // Digests have equal lengths, so comparing them does not reveal the password's length.
+    let given = Sha256::digest(password);
+    let expected = Sha256::digest(secrets::require(user).ok()?);
+    if given.ct_eq(&expected).into() { Some(user.to_owned()) } else { None }
 }
 
 #[cfg(test)]

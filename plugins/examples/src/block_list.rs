@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use piko_plugin_sdk::{Config, Plugin, Request, Response, Result, Verdict, cache, fetch, plugin};
 
-/// How long an address stays blocked after it was last listed. Longer than `tick`, to outlast a failed refresh.
+/// How long an address stays blocked after it was last listed. It must be longer than `tick`, to outlast a failed
+/// refresh.
 const TTL: Duration = Duration::from_secs(300);
 
 struct BlockList;

@@ -8,7 +8,9 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClaimRouter {
+    /// The name of the claim to route by.
     claim: String,
+    /// The endpoint for each value of the claim.
     routes: BTreeMap<String, String>,
 }
 

@@ -6,7 +6,7 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClientCert {
-    /// DNS names and URIs, such as SPIFFE IDs.
+    /// The allowed DNS names and URIs, such as SPIFFE IDs.
     allow: Vec<String>,
 }
 
@@ -17,8 +17,11 @@ impl Plugin for ClientCert {
     }
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
-        let mut names = request.client_certificate().into_iter().flat_map(|c| [c.dns_names, c.uris].concat());
-        let Some(name) = names.find(|name| self.allow.contains(name)) else {
+        let names = match request.client_certificate() {
+            Some(certificate) => [certificate.dns_names, certificate.uris].concat(),
+            None => Vec::new(),
+        };
+        let Some(name) = names.iter().find(|name| self.allow.contains(name)) else {
             return Ok(Response::text(403, "this certificate is not allowed\n").into());
         };
         request.set_header("x-client-name", name)?;

@@ -21,14 +21,17 @@ impl Plugin for Cors {
             return Ok(Verdict::Next);
         };
         request.set_response_header("access-control-allow-origin", origin)?;
-        match request.header("access-control-request-method") {
-            Some(method) if request.method() == "OPTIONS" => Ok(Response::new(204)
+
+        if let Some(method) = request.header("access-control-request-method")
+            && request.method() == "OPTIONS"
+        {
+            let preflight = Response::new(204)
                 .with_header("access-control-allow-methods", method)
                 .with_header("access-control-allow-headers", "authorization, content-type")
-                .with_header("access-control-max-age", "3600")
-                .into()),
-            _ => Ok(Verdict::Next),
+                .with_header("access-control-max-age", "3600");
+            return Ok(preflight.into());
         }
+        Ok(Verdict::Next)
     }
 }
 

@@ -4,7 +4,7 @@ use piko_plugin_sdk::{Config, Plugin, Request, ResponseHead, ResponseVerdict, Re
 
 struct ErrorFormat;
 
-/// Edits the head, and returns the new body.
+/// Sets the response's headers for problem details, and returns the new body.
 fn problem(request: &Request, response: &ResponseHead) -> Result<Vec<u8>> {
     response.set_header("content-type", "application/problem+json")?;
     response.remove_header("content-encoding")?;

@@ -6,6 +6,7 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fallback {
+    /// The endpoints to try, in order.
     to: Vec<String>,
 }
 
@@ -16,7 +17,9 @@ impl Plugin for Fallback {
     }
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
-        request.set_fallbacks(&self.to, false)?;
+        // A request that a service may have processed is sent again only if its method is idempotent.
+        let any_method = false;
+        request.set_fallbacks(&self.to, any_method)?;
         Ok(Verdict::Next)
     }
 

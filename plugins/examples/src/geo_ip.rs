@@ -4,10 +4,11 @@ use std::net::IpAddr;
 
 use piko_plugin_sdk::{Config, Plugin, Request, Result, Verdict, files, plugin};
 
-/// Enough for two lines of IPv6 ranges.
+/// The number of bytes that each step of the search reads, which is enough for two lines of IPv6 ranges.
 const WINDOW: u32 = 256;
 
 struct GeoIp {
+    /// The file's size in bytes.
     size: u64,
 }
 
@@ -25,15 +26,16 @@ impl Plugin for GeoIp {
 }
 
 impl GeoIp {
-    /// Searches the file in place, so that instances need no copy of it.
+    /// Finds the address's country by a binary search of the file in place, so that instances need no copy of it.
     fn country(&self, ip: IpAddr) -> Result<Option<String>> {
         let mut low = 0;
         let mut high = self.size;
         while low < high {
             let middle = low.midpoint(high);
             let window = String::from_utf8(files::read_at("geo", middle, WINDOW)?)?;
-            // Except at the start of the file, the window begins inside a line.
-            let line = window.lines().nth(usize::from(middle > 0)).unwrap_or_default();
+            // Except at the start of the file, the window begins inside a line, which is skipped.
+            let partial_lines = if middle == 0 { 0 } else { 1 };
+            let line = window.lines().nth(partial_lines).unwrap_or_default();
             match line.split(',').collect::<Vec<_>>()[..] {
                 [_, last, _] if ip > last.parse::<IpAddr>()? => low = middle + 1,
                 [first, _, country] if ip >= first.parse::<IpAddr>()? => return Ok(Some(country.to_owned())),

@@ -1,4 +1,4 @@
-//! Hides the model behind an OpenAI-compatible API, in streamed and complete responses.
+//! A rewrite that hides the model behind an OpenAI-compatible API, in streamed and complete responses.
 
 use piko_plugin_sdk::{
     Config, Plugin, Request, ResponseHead, ResponseVerdict, Result, Value, body, plugin, serde_json,
@@ -8,11 +8,13 @@ use serde::Deserialize;
 #[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct LlmRewrite {
+    /// The name that clients see in place of the real model's.
     model: String,
 }
 
 impl LlmRewrite {
-    /// Returns None for anything but a completion, such as the closing `[DONE]`.
+    /// Replaces a completion's model and removes its fingerprint. Returns `None` for anything but a completion, such as
+    /// the closing `[DONE]`.
     fn rewrite(&self, json: &[u8]) -> Option<String> {
         let mut completion: Value = serde_json::from_slice(json).ok()?;
         *completion.get_mut("model")? = self.model.as_str().into();
@@ -29,6 +31,9 @@ impl Plugin for LlmRewrite {
 
     fn on_response(&self, _: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
         let media_type = response.header("content-type").unwrap_or_default();
+        if media_type.starts_with("application/json") {
+            return Ok(ResponseVerdict::ReadBody);
+        }
         if media_type.starts_with("text/event-stream") {
             let plugin = self.clone();
             response.transform_body(body::events(move |_, mut event| {
@@ -38,11 +43,7 @@ impl Plugin for LlmRewrite {
                 Ok(event.into())
             }))?;
         }
-        Ok(if media_type.starts_with("application/json") {
-            ResponseVerdict::ReadBody
-        } else {
-            ResponseVerdict::Next
-        })
+        Ok(ResponseVerdict::Next)
     }
 
     fn on_response_body(&self, _: &Request, response: &ResponseHead, body: &[u8]) -> Result<ResponseVerdict> {

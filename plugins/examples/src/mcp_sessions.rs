@@ -1,4 +1,5 @@
-//! MCP sessions that stay with their server. The session ID that the client holds names the agent, so nodes store nothing.
+//! MCP sessions that stay with their server. The session ID that the client holds names the agent, so nodes store
+//! nothing.
 
 use piko_plugin_sdk::{
     Config, Plugin, Request, Response, ResponseHead, ResponseVerdict, Result, Verdict, plugin,
@@ -16,9 +17,11 @@ impl Plugin for McpSessions {
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
         let Some(id) = request.header(SESSION) else { return Ok(Verdict::Next) };
-        // An agent's ID has no dot.
+        // The client holds `AGENT.SESSION`, and an agent's ID has no dot.
         let (agent, session) = id.split_once('.').unwrap_or_default();
-        if request.set_upstream(agent, true).is_err() {
+        // No other agent knows the session, so the choice is strict.
+        let strict = true;
+        if request.set_upstream(agent, strict).is_err() {
             return Ok(Response::text(404, "unknown session\n").into());
         }
         request.set_header(SESSION, session)?;
@@ -34,7 +37,7 @@ impl Plugin for McpSessions {
         Ok(ResponseVerdict::Next)
     }
 
-    /// A 404 tells an MCP client to start a new session.
+    /// Responds with 404 if the session's agent is gone, which tells an MCP client to start a new session.
     fn on_local_response(&self, request: &Request, response: &ResponseHead, _: &[u8]) -> Result<()> {
         if request.header(SESSION).is_some() && response.error_code().as_deref() == Some("no_upstream") {
             response.set_status(404)?;

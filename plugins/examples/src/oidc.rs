@@ -12,8 +12,9 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 const CALLBACK: &str = "/oauth2/callback";
-const SESSION: Duration = Duration::from_secs(8 * 3600);
-const LOGIN: Duration = Duration::from_secs(600);
+const SESSION_TTL: Duration = Duration::from_secs(8 * 3600);
+/// How long a browser may take to log in at the provider.
+const LOGIN_TTL: Duration = Duration::from_secs(600);
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -48,7 +49,8 @@ impl Plugin for Oidc {
 }
 
 impl Oidc {
-    /// Keeps the login's state in a cookie, so that anonymous clients cannot fill the store.
+    /// Redirects the browser to the provider. The login's state is kept in a cookie, so that anonymous clients cannot
+    /// fill the store.
     fn start_login(&self, request: &Request) -> Response {
         let state = random::token();
         let verifier = random::token();
@@ -61,23 +63,35 @@ impl Oidc {
             digest(&verifier),
         );
         let login = format!("{state}.{verifier}.{}", BASE64URL.encode(request.path_with_query()));
-        Response::redirect(&url).with_header("set-cookie", self.cookie("login", &login, LOGIN))
+        Response::redirect(&url).with_header("set-cookie", self.cookie("login", &login, LOGIN_TTL))
     }
 
+    /// Handles the provider's callback: starts a session, and redirects to the page that the browser first requested.
     fn finish_login(&self, request: &Request) -> Result<Response> {
         let failed = || Ok(Response::text(401, "login failed\n"));
+
         let login = request.cookie("login").unwrap_or_default();
         let [state, verifier, target] = login.split('.').collect::<Vec<_>>()[..] else { return failed() };
-        let target = BASE64URL.decode(target).ok().and_then(|target| String::from_utf8(target).ok());
-        let target = target.filter(|target| target.starts_with('/') && !target.contains(char::is_control));
+        let Some(target) = decode_target(target) else { return failed() };
         let Some(code) = request.query("code") else { return failed() };
-        let Some(target) = target else { return failed() };
         if request.query("state").as_deref() != Some(state) {
             return failed();
         }
+
+        let Some(user) = self.redeem(&code, verifier)? else { return failed() };
+        let session = random::token();
+        kv::set(&digest(&session), user, Some(SESSION_TTL))?;
+        Ok(Response::redirect(&format!("{}{target}", self.origin))
+            .with_header("set-cookie", self.cookie("session", &session, SESSION_TTL))
+            .with_header("set-cookie", self.cookie("login", "", Duration::ZERO)))
+    }
+
+    /// Exchanges the authorization code for tokens, and returns their user. Returns `None` if the provider rejects the
+    /// code or the ID token is not valid.
+    fn redeem(&self, code: &str, verifier: &str) -> Result<Option<String>> {
         let form = [
             ("grant_type", "authorization_code"),
-            ("code", &code),
+            ("code", code),
             ("code_verifier", verifier),
             ("redirect_uri", &format!("{}{CALLBACK}", self.origin)),
             ("client_id", &self.client_id),
@@ -85,20 +99,17 @@ impl Oidc {
         ];
         let response = fetch::post("token", "").form(&form).send()?;
         if response.status == 400 {
-            return failed();
+            return Ok(None);
         }
-        let Some(user) = self.subject(&response.error_for_status()?.body_json()?) else { return failed() };
-        let session = random::token();
-        kv::set(&digest(&session), user, Some(SESSION))?;
-        Ok(Response::redirect(&format!("{}{target}", self.origin))
-            .with_header("set-cookie", self.cookie("session", &session, SESSION))
-            .with_header("set-cookie", self.cookie("login", "", Duration::ZERO)))
+        let tokens = response.error_for_status()?.body_json()?;
+        Ok(self.subject(&tokens))
     }
 
-    /// The ID token comes straight from the provider over TLS, so its signature need not be checked (OpenID Connect
-    /// Core, section 3.1.3.7).
+    /// Returns the subject of the ID token, if its claims are valid. The token comes straight from the provider over
+    /// TLS, so its signature need not be checked (OpenID Connect Core, section 3.1.3.7).
     fn subject(&self, tokens: &Value) -> Option<String> {
-        let payload = BASE64URL.decode(tokens["id_token"].as_str()?.split('.').nth(1)?).ok()?;
+        let id_token = tokens["id_token"].as_str()?;
+        let payload = BASE64URL.decode(id_token.split('.').nth(1)?).ok()?;
         let claims: Value = serde_json::from_slice(&payload).ok()?;
         let audiences = claims["aud"].as_array().map_or(std::slice::from_ref(&claims["aud"]), Vec::as_slice);
         let is_valid = claims["iss"] == self.issuer
@@ -116,7 +127,15 @@ impl Oidc {
     }
 }
 
-/// With the cookie, a service or a later plugin could act as the user at every endpoint behind this plugin.
+/// Decodes the target in the login cookie. It must be a path, so that the redirect to it stays on this origin.
+fn decode_target(encoded: &str) -> Option<String> {
+    let target = String::from_utf8(BASE64URL.decode(encoded).ok()?).ok()?;
+    let is_path = target.starts_with('/') && !target.contains(char::is_control);
+    if is_path { Some(target) } else { None }
+}
+
+/// Removes the session cookie and keeps the others. With that cookie, a service or a later plugin could act as the user
+/// at every endpoint behind this plugin.
 fn remove_session_cookie(request: &Request) -> Result<()> {
     let fields = request.headers_bytes().into_iter().filter(|(name, _)| name == "cookie");
     let fields: Vec<_> = fields.map(|(_, value)| value).collect();
@@ -138,7 +157,7 @@ mod tests {
 
     use super::*;
 
-    /// Visits /page and returns from the provider. Without `state`, it returns the expected one.
+    /// Visits /page and returns from the provider. Without `state`, the callback has the state that the plugin sent.
     fn log_in(audience: &'static str, state: Option<&str>) -> (Oidc, Response) {
         mock::secret("client_secret", "secret");
         mock::backend("token", move |_| {
@@ -148,7 +167,9 @@ mod tests {
                 &json!({"id_token": format!("e30.{}.", BASE64URL.encode(claims.to_string()))}),
             ))
         });
-        let config = json!({"issuer": "https://id", "authorize_url": "/auth", "client_id": "app", "origin": "https://app"});
+        let config = json!({
+            "issuer": "https://id", "authorize_url": "/auth", "client_id": "app", "origin": "https://app",
+        });
         let plugin: Oidc = mock::load(config).unwrap();
         let respond = |request| plugin.on_request(&request).unwrap().response().unwrap().clone();
         let redirect = respond(Request::get("/page?a"));
@@ -168,7 +189,7 @@ mod tests {
         assert_eq!(plugin.on_request(&request).unwrap(), Verdict::Next);
         assert_eq!(request.header("x-user").unwrap(), "ada");
         assert_eq!(request.header_all("cookie"), ["a=1; b=2"]);
-        mock::advance(SESSION);
+        mock::advance(SESSION_TTL);
         assert_eq!(plugin.on_request(&visit()).unwrap().status(), Some(302));
     }
 

@@ -21,8 +21,8 @@ impl Plugin for Quota {
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
         let count = counters::add(&request.client_ip(), 1, self.window)?;
-        request
-            .set_response_header("x-quota-remaining", self.limit.saturating_sub(count.value).to_string())?;
+        let remaining = self.limit.saturating_sub(count.value);
+        request.set_response_header("x-quota-remaining", remaining.to_string())?;
         if count.value <= self.limit {
             return Ok(Verdict::Next);
         }

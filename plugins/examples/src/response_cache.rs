@@ -13,13 +13,13 @@ use serde::de::IgnoredAny;
 use sha2::{Digest as _, Sha256};
 
 const STORED_HEADERS: [&str; 5] = ["content-type", "content-encoding", "cache-control", "etag", "vary"];
-/// How long others wait for the first request, before they go to the service too.
+/// How long other requests for a key wait for the first one, before they go to the service too.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Each is a store operation, of which a call may make 64.
+/// How often a request tries to take the lock. Each attempt is a store operation, of which a call may make 64.
 const LOCK_ATTEMPTS: u32 = 50;
-/// The state of the request that holds the lock.
+/// The request state that holds the cache key, if this request has that key's lock.
 const FILLS: &str = "cache_fills";
-/// The endpoint that its key was made for.
+/// The request state that holds the endpoint that the cache key was made for.
 const ENDPOINT: &str = "cache_endpoint";
 
 #[derive(Deserialize)]
@@ -35,7 +35,7 @@ fn key(request: &Request) -> String {
     BASE64_STANDARD.encode(Sha256::digest(format!("{parts:?}")))
 }
 
-/// The key that this attempt fills.
+/// Returns the cache key that this attempt must fill, if it holds a lock.
 fn fills(request: &Request) -> Option<String> {
     request.state(FILLS).filter(|key| !key.is_empty())
 }
@@ -56,12 +56,18 @@ fn is_public(response: &ResponseHead) -> bool {
         && response.header_all("vary").iter().all(|vary| vary.eq_ignore_ascii_case("accept-encoding"))
 }
 
-/// An entry is one line for each of `STORED_HEADERS`, and the body.
+/// Rebuilds a response from its cache entry, or returns `None` for an empty entry. An entry is one line for each of
+/// `STORED_HEADERS`, and the body.
 fn decode(entry: &[u8]) -> Option<Response> {
     let mut parts = entry.splitn(STORED_HEADERS.len() + 1, |byte| *byte == b'\n');
-    let headers = STORED_HEADERS.iter().zip(&mut parts).filter(|(_, value)| !value.is_empty());
-    let head = headers.fold(Response::new(200), |head, (name, value)| head.with_header(name, value));
-    Some(head.with_body(parts.next()?))
+    let mut response = Response::new(200);
+    for name in STORED_HEADERS {
+        let value = parts.next()?;
+        if !value.is_empty() {
+            response = response.with_header(name, value);
+        }
+    }
+    Some(response.with_body(parts.next()?))
 }
 
 #[plugin]
@@ -81,7 +87,8 @@ impl Plugin for ResponseCache {
             if let Some(entry) = cache::get(&key) {
                 return Ok(decode(&entry).map_or(Verdict::Next, Verdict::from));
             }
-            if kv::set_if_absent(&key, "", Some(LOCK_TIMEOUT))? {
+            let has_lock = kv::set_if_absent(&key, "", Some(LOCK_TIMEOUT))?;
+            if has_lock {
                 request.set_state(FILLS, &key)?;
                 request.set_state(ENDPOINT, request.endpoint().unwrap_or_default())?;
                 break;
@@ -93,7 +100,8 @@ impl Plugin for ResponseCache {
 
     fn on_response(&self, request: &Request, response: &ResponseHead) -> Result<ResponseVerdict> {
         let Some(key) = fills(request) else { return Ok(ResponseVerdict::Next) };
-        // After a later plugin's reroute, retry or fallback, a hit would skip the guards of the endpoint that responded.
+        // After a later plugin's reroute, retry or fallback, a hit would skip the guards of the endpoint that
+        // responded.
         if request.state(ENDPOINT) == Some(response.endpoint()) && is_public(response) {
             return response.read_start_of_body();
         }
@@ -114,8 +122,12 @@ impl Plugin for ResponseCache {
         Ok(ResponseVerdict::Next)
     }
 
+    /// Releases the lock, however the request ended.
     fn on_complete(&self, request: &Request, _: &Completion) -> Result<()> {
-        Ok(fills(request).map_or(Ok(()), |key| kv::delete(&key))?)
+        if let Some(key) = fills(request) {
+            kv::delete(&key)?;
+        }
+        Ok(())
     }
 }
 

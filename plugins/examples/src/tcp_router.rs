@@ -6,6 +6,7 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TcpRouter {
+    /// The endpoints, in order of preference.
     to: Vec<String>,
 }
 

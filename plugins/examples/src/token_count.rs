@@ -2,7 +2,7 @@
 
 use piko_plugin_sdk::{Completion, Config, Plugin, Request, Result, Verdict, metrics, plugin};
 
-/// OpenAI-compatible APIs report usage near the end of the body.
+/// The number of bytes to keep from the end of the body, where OpenAI-compatible APIs report usage.
 const TAIL: usize = 4096;
 
 struct TokenCount;
@@ -14,6 +14,7 @@ impl Plugin for TokenCount {
     }
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
+        // The usage could not be found in a compressed body.
         request.remove_header("accept-encoding")?;
         Ok(Verdict::Next)
     }

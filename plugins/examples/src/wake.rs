@@ -1,4 +1,5 @@
-//! Scale from zero: starts a service that has no upstream, and holds its requests until its agent connects.
+//! Scaling from zero: the plugin starts a service that has no upstream, and holds its requests until its agent
+//! connects.
 
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use piko_plugin_sdk::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Less than `max_sleep`.
+/// How long a request waits for an agent. It must be less than the plugin's `max_sleep`.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Wake;
@@ -19,14 +20,14 @@ impl Plugin for Wake {
     }
 
     fn on_request(&self, request: &Request) -> Result<Verdict> {
-        let Some(endpoint) = request.endpoint().filter(|endpoint| router::upstreams(endpoint) == 0) else {
+        let Some(endpoint) = request.endpoint() else { return Ok(Verdict::Next) };
+        if router::upstreams(&endpoint) > 0 {
             return Ok(Verdict::Next);
-        };
-        fetch::post("scaler", "")
-            .json(&json!({"endpoint": endpoint}))
-            .coalesce()
-            .send()?
-            .error_for_status()?;
+        }
+
+        let start = fetch::post("scaler", "").json(&json!({"endpoint": endpoint}));
+        start.coalesce().send()?.error_for_status()?;
+
         let deadline = clock::monotonic() + STARTUP_TIMEOUT;
         while router::upstreams(&endpoint) == 0 {
             if clock::monotonic() >= deadline {
