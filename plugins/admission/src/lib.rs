@@ -1,20 +1,21 @@
 //! Admission of agents' listeners by a policy service.
 
 use piko_plugin_sdk::{
-    Admission, Config, Listener, Plugin, Protocol, Result, Value, fetch, json, metrics, plugin, secrets,
+    Admission, Config, Listener, Plugin, Protocol, Response, Result, Value, fetch, json, metrics, plugin,
+    secrets,
 };
 use serde::Deserialize;
 
-/// The reason is shown to the agent and logged, so it is kept short.
+/// The longest reason for a denial. It is shown to the agent and logged, so it is kept short.
 const MAX_REASON_CHARS: usize = 200;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {
-    /// Appended to the backend's URL.
+    /// The path or query to append to the backend's URL.
     #[serde(default)]
     path: String,
-    /// Use the envelopes of Open Policy Agent's data API.
+    /// Whether requests and responses have the envelopes of Open Policy Agent's data API.
     #[serde(default)]
     opa: bool,
 }
@@ -22,7 +23,15 @@ struct Settings {
 struct AdmissionPolicy {
     path: String,
     opa: bool,
+    /// The bearer token for the backend.
     token: Option<String>,
+}
+
+/// The policy service's decision on a listener.
+struct Decision {
+    allow: bool,
+    /// The part of the response whose `reason`, if it has one, explains a denial.
+    details: Value,
 }
 
 #[plugin]
@@ -36,37 +45,50 @@ impl Plugin for AdmissionPolicy {
     }
 
     fn on_listen(&self, listener: &Listener) -> Result<Admission> {
-        let input = describe(listener)?;
-        let mut request =
-            fetch::post("policy", &self.path).json(&if self.opa { json!({"input": input}) } else { input });
-        if let Some(token) = &self.token {
-            request = request.bearer(token);
-        }
-        let response = request.send()?;
-        let (allow, body) = match response.status {
-            403 => (false, response.body_json().unwrap_or_default()),
-            200 | 204 if response.body.is_empty() && !self.opa => (true, Value::Null),
-            _ => self.decision(response.error_for_status()?.body_json()?)?,
-        };
-        metrics::add(if allow { "allowed" } else { "denied" }, 1);
-        if allow {
+        let response = self.query(listener)?;
+        let decision = self.parse_decision(response)?;
+        if decision.allow {
+            metrics::add("allowed", 1);
             return Ok(Admission::Allow);
         }
-        let reason = body["reason"].as_str().unwrap_or("denied by policy");
+
+        metrics::add("denied", 1);
+        let reason = decision.details["reason"].as_str().unwrap_or("denied by policy");
         Ok(Admission::Deny(reason.chars().filter(|c| !c.is_control()).take(MAX_REASON_CHARS).collect()))
     }
 }
 
 impl AdmissionPolicy {
-    /// Returns whether a successful response allows the listener, and the object that may hold a reason.
-    fn decision(&self, body: Value) -> Result<(bool, Value)> {
+    /// Posts the listener's description to the policy service.
+    fn query(&self, listener: &Listener) -> Result<Response> {
+        let input = describe(listener)?;
+        let body = if self.opa { json!({"input": input}) } else { input };
+        let mut request = fetch::post("policy", &self.path).json(&body);
+        if let Some(token) = &self.token {
+            request = request.bearer(token);
+        }
+        Ok(request.send()?)
+    }
+
+    /// Reads the decision in a response. A response without a clear decision is an error, which leaves the listener to
+    /// the plugin's `on_error`.
+    fn parse_decision(&self, response: Response) -> Result<Decision> {
+        if response.status == 403 {
+            return Ok(Decision { allow: false, details: response.body_json().unwrap_or_default() });
+        }
+        if matches!(response.status, 200 | 204) && response.body.is_empty() && !self.opa {
+            return Ok(Decision { allow: true, details: Value::Null });
+        }
+
+        let body: Value = response.error_for_status()?.body_json()?;
         if self.opa {
             // OPA omits `result` when a rule is undefined.
             let result = &body["result"];
-            return Ok((*result == true || result["allow"] == true, result.clone()));
+            let allow = *result == true || result["allow"] == true;
+            return Ok(Decision { allow, details: result.clone() });
         }
         let allow = body["allow"].as_bool().ok_or("backend policy: the response has no boolean `allow`")?;
-        Ok((allow, body))
+        Ok(Decision { allow, details: body })
     }
 }
 
@@ -90,11 +112,11 @@ fn describe(listener: &Listener) -> Result<Value> {
 
 #[cfg(test)]
 mod tests {
-    use piko_plugin_sdk::{Response, mock, serde_json};
+    use piko_plugin_sdk::{mock, serde_json};
 
     use super::*;
 
-    /// Returns None if the call fails.
+    /// Returns the plugin's decision when its backend responds with `status` and `body`, or `None` if the call fails.
     fn admit(opa: bool, status: u16, body: &'static str) -> Option<Admission> {
         mock::backend("policy", move |_| Ok(Response::new(status).with_body(body)));
         let listener = Listener { claims: Some(r#"{"sub":"ada"}"#.into()), ..Listener::new("shop") };

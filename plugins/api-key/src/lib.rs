@@ -1,4 +1,4 @@
-//! API key authentication with per-key endpoints. Passes the key's tenant to the service.
+//! API key authentication with per-key endpoints. The plugin passes the key's tenant to the service.
 
 use piko_plugin_sdk::{Authentication, Plugin, Request, Response, Result, Verdict, json, metrics, plugin};
 use serde::Deserialize;
@@ -22,12 +22,12 @@ struct Config {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct KeyConfig {
-    /// The key in plain text. Mutually exclusive with `sha256`.
+    /// The key in plain text. Exactly one of `key` and `sha256` must be set.
     key: Option<String>,
     /// The key's SHA-256 in hexadecimal.
     sha256: Option<String>,
     tenant: String,
-    /// Glob patterns. Default: every endpoint.
+    /// Glob patterns of the endpoints that the key permits. By default, it permits all.
     #[serde(default = "everything")]
     endpoints: Vec<String>,
 }
@@ -55,23 +55,26 @@ struct Key {
     tenant: String,
     /// The result of `on_authenticate` as JSON, prepared so that a request only copies it.
     claims: String,
-    /// `None` permits all endpoints, which saves a host call.
+    /// The endpoints that the key permits. `None` permits all, which saves the host call that reads the endpoint.
     endpoints: Option<Vec<WildMatch>>,
 }
 
 impl Key {
-    fn new(at: usize, key: KeyConfig) -> Result<Key, String> {
-        let wrong = |what: &str| format!("keys[{at}]: {what}");
+    fn new(index: usize, key: KeyConfig) -> Result<Key, String> {
+        let error = |problem: &str| format!("keys[{index}]: {problem}");
         let digest = match (key.key, key.sha256) {
             (Some(key), None) if !key.is_empty() => Sha256::digest(key).into(),
             (None, Some(text)) => {
                 let bytes = hex::decode(text).ok().and_then(|bytes| bytes.try_into().ok());
-                bytes.ok_or_else(|| wrong("sha256 has 64 hexadecimal digits"))?
+                bytes.ok_or_else(|| error("sha256 has 64 hexadecimal digits"))?
             }
-            _ => return Err(wrong("has either `key` or `sha256`")),
+            _ => return Err(error("has either `key` or `sha256`")),
         };
-        let all = key.endpoints.contains(&"*".into());
-        let endpoints = (!all).then(|| key.endpoints.iter().map(|glob| WildMatch::new(glob)).collect());
+        let endpoints = if key.endpoints.iter().any(|glob| glob == "*") {
+            None
+        } else {
+            Some(key.endpoints.iter().map(|glob| WildMatch::new(glob)).collect())
+        };
         let claims = json!({"sub": key.tenant}).to_string();
         Ok(Key { digest, tenant: key.tenant, claims, endpoints })
     }
@@ -86,7 +89,7 @@ impl Plugin for ApiKey {
         if config.keys.is_empty() {
             return Err("keys: has none, so nobody could pass".into());
         }
-        let keys = config.keys.into_iter().enumerate().map(|(at, key)| Key::new(at, key));
+        let keys = config.keys.into_iter().enumerate().map(|(index, key)| Key::new(index, key));
         Ok(ApiKey {
             header: config.header.to_ascii_lowercase(),
             tenant_header: config.tenant_header.to_ascii_lowercase(),
@@ -98,7 +101,7 @@ impl Plugin for ApiKey {
         let Some(value) = request.header_bytes(&self.header) else { return Ok(no_key()) };
         let Some(presented) = self.presented(&value) else { return Ok(no_key()) };
         let Some(key) = self.find(presented) else {
-            // A denial would hide the reason for which the JWT's own method refuses it, such as its expiry.
+            // A JWT is left to its own method. A denial here would hide why that method refuses it, such as its expiry.
             if self.header == "authorization" && is_jwt(presented) {
                 return Ok(no_key());
             }
@@ -126,12 +129,13 @@ impl Plugin for ApiKey {
 }
 
 impl ApiKey {
-    /// The key in a value of the header. None if that is `Authorization` with another scheme.
+    /// Returns the key in a value of the configured header, or `None` if the header is `Authorization` and its scheme
+    /// is not `Bearer`.
     fn presented<'v>(&self, value: &'v [u8]) -> Option<&'v [u8]> {
         if self.header == "authorization" { bearer(value) } else { Some(value) }
     }
 
-    /// Checks that the key permits the request's endpoint, and replaces it with its tenant.
+    /// Checks that the key permits the request's endpoint, and replaces the key's header with the tenant's.
     fn admit(&self, request: &Request, key: &Key) -> Result<(), Response> {
         if let Some(globs) = &key.endpoints {
             let endpoint = request.endpoint().unwrap_or_default();
@@ -148,13 +152,13 @@ impl ApiKey {
         })
     }
 
-    /// Compares against every key in constant time, so timing reveals nothing about them.
+    /// Finds the presented key. It compares against every key in constant time, so timing reveals nothing about them.
     fn find(&self, presented: &[u8]) -> Option<&Key> {
         let digest: [u8; 32] = Sha256::digest(presented).into();
         let mut found = None;
         for key in &self.keys {
-            let differs = key.digest.iter().zip(&digest).fold(0, |all, (a, b)| all | (a ^ b));
-            if differs == 0 {
+            let differing_bits = key.digest.iter().zip(&digest).fold(0, |bits, (a, b)| bits | (a ^ b));
+            if differing_bits == 0 {
                 found = Some(key);
             }
         }
@@ -162,13 +166,13 @@ impl ApiKey {
     }
 }
 
-/// The credentials after the case-insensitive `Bearer` scheme (RFC 9110, section 11.1).
+/// Returns the credentials after the case-insensitive `Bearer` scheme (RFC 9110, section 11.1).
 fn bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, key) = value.split_at_checked("Bearer ".len())?;
-    scheme.eq_ignore_ascii_case(b"Bearer ").then_some(key.trim_ascii())
+    if scheme.eq_ignore_ascii_case(b"Bearer ") { Some(key.trim_ascii()) } else { None }
 }
 
-/// Whether a bearer value has the form of a signed JWT, whose header starts with `{"` in base64.
+/// Returns whether a bearer value has the form of a signed JWT, whose header starts with `{"` in base64.
 fn is_jwt(value: &[u8]) -> bool {
     value.starts_with(b"eyJ") && value.split(|byte| *byte == b'.').count() == 3
 }
@@ -180,11 +184,13 @@ fn unauthorized(message: String) -> Response {
         .with_body(message)
 }
 
+/// Counts a request with an unknown key, and returns the response to it.
 fn unknown_key() -> Response {
     metrics::add("unknown", 1);
     unauthorized("unknown API key\n".into())
 }
 
+/// Counts a request without a key, and leaves it to the other methods of `any_of`.
 fn no_key() -> Authentication {
     metrics::add("missing", 1);
     Authentication::skip_with_challenge(CHALLENGE)

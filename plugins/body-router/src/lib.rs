@@ -12,11 +12,13 @@ const UNBUFFERED: [&str; 3] = ["multipart/", "application/grpc", "application/oc
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BodyRouter {
-    /// Member names, separated by dots.
+    /// The field to route by, as member names that are separated by dots.
     field: String,
-    /// Endpoints by value. A key that ends in `*` is a prefix.
+    /// The endpoint for each value of the field. A key that ends in `*` is a prefix.
     routes: BTreeMap<String, String>,
+    /// The endpoint for unmatched requests. If it is unset, they keep their original endpoint.
     default: Option<String>,
+    /// Whether unmatched requests get 404 when there is no `default`.
     #[serde(default)]
     strict: bool,
 }
@@ -56,14 +58,17 @@ impl Plugin for BodyRouter {
 }
 
 impl BodyRouter {
-    /// Extracts the field. Other members are skipped without being decoded.
+    /// Returns the field as text if it is a string, a number or a boolean. Other members are skipped without being
+    /// decoded.
     fn value(&self, body: &[u8]) -> Option<String> {
         let text = std::str::from_utf8(body).ok()?;
         // The service's parser may ignore a byte order mark (RFC 8259, section 8.1).
         let mut json = text.strip_prefix('\u{feff}').unwrap_or(text);
         for name in self.field.split('.') {
-            json = serde_json::from_str::<BTreeMap<String, &RawValue>>(json).ok()?.get(name)?.get();
+            let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+            json = members.get(name)?.get();
         }
+        // The first byte tells the type. An object, an array and null match no route.
         match json.bytes().next()? {
             b'"' => serde_json::from_str(json).ok(),
             b'{' | b'[' | b'n' => None,
@@ -71,7 +76,7 @@ impl BodyRouter {
         }
     }
 
-    /// The exact match, or else the longest prefix.
+    /// Returns the endpoint of the route that equals `value`, or else of the route with its longest prefix.
     fn find(&self, value: &str) -> Option<&String> {
         let matches = |key: &str| key.strip_suffix('*').is_some_and(|prefix| value.starts_with(prefix));
         self.routes.get(value).or_else(|| {
@@ -81,14 +86,12 @@ impl BodyRouter {
     }
 
     fn route(&self, request: &Request, value: Option<&str>) -> Result<Verdict> {
-        match value.and_then(|value| self.find(value)).or(self.default.as_ref()) {
-            Some(endpoint) => request.set_endpoint(endpoint)?,
-            None if self.strict => {
-                return Ok(
-                    Response::text(404, format!("no route matches the body's {}\n", self.field)).into()
-                );
-            }
-            None => {}
+        let matched = value.and_then(|value| self.find(value));
+        if let Some(endpoint) = matched.or(self.default.as_ref()) {
+            request.set_endpoint(endpoint)?;
+        } else if self.strict {
+            let message = format!("no route matches the body's {}\n", self.field);
+            return Ok(Response::text(404, message).into());
         }
         Ok(Verdict::Next)
     }

@@ -9,13 +9,13 @@ use serde::Deserialize;
 struct Canary {
     /// The endpoint that clients request.
     endpoint: String,
-    /// The targets.
+    /// The endpoints that share the traffic.
     to: Vec<Target>,
     /// A header that lets testers select a target: `x-canary: app-v2`.
     header: Option<String>,
     /// A cookie that selects a target.
     cookie: Option<String>,
-    /// How clients are identified. Default: by address.
+    /// How clients are identified. The default is by address.
     #[serde(default)]
     sticky_by: Sticky,
 }
@@ -24,7 +24,7 @@ struct Canary {
 #[serde(deny_unknown_fields)]
 struct Target {
     endpoint: String,
-    /// Its share of the total weight. With 0, only the header or cookie selects it.
+    /// The target's share of the total weight. With 0, only the header or cookie selects it.
     weight: u32,
 }
 
@@ -36,7 +36,7 @@ enum Sticky {
     Address,
     Header(String),
     Cookie(String),
-    /// No stickiness.
+    /// No identity, so that each request gets its own choice.
     Nothing,
 }
 
@@ -46,28 +46,37 @@ impl Canary {
             return Err("to: no target has a weight, so nothing could be chosen".into());
         }
         check_endpoint("endpoint", &self.endpoint)?;
-        for (at, target) in self.to.iter().enumerate() {
-            check_endpoint(&format!("to[{at}].endpoint"), &target.endpoint)?;
+        for (index, target) in self.to.iter().enumerate() {
+            check_endpoint(&format!("to[{index}].endpoint"), &target.endpoint)?;
         }
         Ok(self)
     }
 
-    fn named(&self, name: &str) -> Option<&str> {
+    /// Returns the target that the client selects by header, or by cookie if it sends no such header.
+    fn requested(&self, request: &Request) -> Option<&str> {
+        let header = self.header.as_ref().and_then(|name| request.header(name));
+        let name = match header.and_then(|value| String::from_utf8(value).ok()) {
+            Some(name) => name,
+            None => cookie(request, self.cookie.as_ref()?)?,
+        };
         self.to.iter().map(|target| target.endpoint.as_str()).find(|endpoint| *endpoint == name)
     }
 
     /// Picks a target deterministically from the key and the weights.
     fn choose(&self, key: &[u8]) -> Option<&str> {
         let sum: u64 = self.to.iter().map(|target| u64::from(target.weight)).sum();
-        let mut at = hash(key).checked_rem(sum)?;
-        self.to.iter().find_map(|target| {
+        let mut position = hash(key).checked_rem(sum)?;
+        for target in &self.to {
             let weight = u64::from(target.weight);
-            let here = at < weight;
-            at = at.saturating_sub(weight);
-            here.then_some(target.endpoint.as_str())
-        })
+            if position < weight {
+                return Some(&target.endpoint);
+            }
+            position -= weight;
+        }
+        None
     }
 
+    /// Returns the bytes that identify the client, as `sticky_by` defines them.
     fn key(&self, request: &Request) -> Vec<u8> {
         match &self.sticky_by {
             Sticky::Header(name) => request.header(name).unwrap_or_default(),
@@ -78,7 +87,8 @@ impl Canary {
     }
 }
 
-/// As `config::check_endpoint` in the SDK for contract 0.2, which this plugin does not use.
+/// Checks that the value of `key` is an endpoint's name. This is a copy of `config::check_endpoint` in the SDK for
+/// contract 0.2, which this plugin does not use.
 fn check_endpoint(key: &str, name: &str) -> Result<(), String> {
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.~".contains(&b))
@@ -100,13 +110,14 @@ fn cookie(request: &Request, name: &str) -> Option<String> {
     String::from_utf8(value.to_vec()).ok()
 }
 
-/// Compares only names: a client may send 100,000 pairs, and the timeout is milliseconds.
+/// Finds a cookie's value in one `Cookie` header. It compares only names, because a client may send 100,000 pairs, and
+/// the timeout is milliseconds.
 fn find_cookie<'c>(line: &'c [u8], name: &str) -> Option<&'c [u8]> {
     let mut pairs = line.split(|byte| *byte == b';').map(<[u8]>::trim_ascii_start);
     pairs.find_map(|pair| pair.strip_prefix(name.as_bytes())?.strip_prefix(b"=")).map(<[u8]>::trim_ascii_end)
 }
 
-/// 64-bit FNV-1a with MurmurHash3's finalizer. Spreads similar keys and needs no secret.
+/// Hashes a key with 64-bit FNV-1a and MurmurHash3's finalizer, which spreads similar keys and needs no secret.
 fn hash(key: &[u8]) -> u64 {
     let fnv =
         key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x100_0000_01b3));
@@ -123,12 +134,8 @@ impl Plugin for Canary {
         if request.endpoint().as_deref() != Some(&self.endpoint) {
             return Verdict::Next;
         }
-        let by_header = self.header.as_ref().and_then(|name| request.header(name));
-        let by_header = by_header.and_then(|value| String::from_utf8(value).ok());
-        let by_cookie = || self.cookie.as_ref().and_then(|name| cookie(request, name));
-        let asked = by_header.or_else(by_cookie);
-        let asked = asked.as_deref().and_then(|name| self.named(name));
-        let Some(endpoint) = asked.or_else(|| self.choose(&self.key(request))) else { return Verdict::Next };
+        let target = self.requested(request).or_else(|| self.choose(&self.key(request)));
+        let Some(endpoint) = target else { return Verdict::Next };
         match request.set_endpoint(endpoint) {
             Ok(()) => Verdict::Next,
             Err(_) => respond(500, format!("canary: {endpoint:?} is no endpoint\n")),

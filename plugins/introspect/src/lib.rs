@@ -15,22 +15,28 @@ use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 use token::Token;
 
-/// Longer tokens are rejected without asking the identity provider.
+/// The longest token, in bytes. Longer ones are rejected without a query to the identity provider.
 const MAX_TOKEN: usize = 16 << 10;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Settings {
-    /// Appended to the backend's URL.
+    /// The path or query to append to the backend's URL.
     path: String,
+    /// The plugin's own ID at the identity provider, which goes with the secret `client_secret`.
     client_id: Option<String>,
+    /// A value that the token's `aud` must contain.
     audience: Option<String>,
+    /// The scopes that the token must all have.
     scopes: Vec<String>,
     /// Header names, and the members of the introspection response that they carry.
     headers: BTreeMap<String, String>,
+    /// Whether the service receives the `Authorization` header.
     forward_token: bool,
+    /// How long a valid token is cached, unless it expires earlier.
     #[serde(deserialize_with = "config::duration")]
     cache_ttl: Duration,
+    /// How long an invalid token is cached.
     #[serde(deserialize_with = "config::duration")]
     negative_ttl: Duration,
 }
@@ -54,6 +60,42 @@ impl Default for Settings {
     }
 }
 
+impl Settings {
+    fn check(&self) -> Result<()> {
+        if !self.path.is_empty() && !self.path.starts_with(['/', '?']) {
+            return Err("path: must start with / or ?".into());
+        }
+        if let Some(name) = self.headers.keys().find(|name| !is_header_name(name)) {
+            return Err(format!("headers: {name:?} is not a header name of letters, digits and -").into());
+        }
+        if let Some(scope) = self.scopes.iter().find(|scope| !is_scope(scope)) {
+            return Err(format!("scopes: {scope:?} is not a scope; list each one separately").into());
+        }
+        Ok(())
+    }
+
+    /// Returns the `Authorization` header with which the plugin authenticates to the identity provider, if it has one.
+    fn credentials(&self) -> Result<Option<String>> {
+        let Some(id) = &self.client_id else {
+            let secret = secrets::optional("client_secret")?;
+            return Ok(secret.map(|secret| format!("Bearer {secret}")));
+        };
+        let secret = secrets::require("client_secret")?;
+        // Both parts are form-encoded first (RFC 6749, section 2.3.1).
+        let pair = format!("{}:{}", fetch::encode(id), fetch::encode(&secret));
+        Ok(Some(format!("Basic {}", BASE64_STANDARD.encode(pair))))
+    }
+}
+
+fn is_header_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+}
+
+/// Returns whether `text` is one scope token (RFC 6749, section 3.3).
+fn is_scope(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_graphic() && !b"\"\\".contains(&b))
+}
+
 struct Introspect {
     settings: Settings,
     /// The `Authorization` header for the identity provider.
@@ -66,29 +108,8 @@ impl Plugin for Introspect {
 
     fn new(config: &Config) -> Result<Self> {
         let settings: Settings = config.parse()?;
-        if !settings.path.is_empty() && !settings.path.starts_with(['/', '?']) {
-            return Err("path: must start with / or ?".into());
-        }
-        let is_header =
-            |name: &str| !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        if let Some(name) = settings.headers.keys().find(|name| !is_header(name)) {
-            return Err(format!("headers: {name:?} is not a header name of letters, digits and -").into());
-        }
-        // RFC 6749, section 3.3.
-        let is_scope =
-            |s: &str| !s.is_empty() && s.bytes().all(|b| b.is_ascii_graphic() && !b"\"\\".contains(&b));
-        if let Some(scope) = settings.scopes.iter().find(|scope| !is_scope(scope)) {
-            return Err(format!("scopes: {scope:?} is not a scope; list each one separately").into());
-        }
-        let credentials = match &settings.client_id {
-            // RFC 6749, section 2.3.1: both parts are form-encoded first.
-            Some(id) => {
-                let pair =
-                    format!("{}:{}", fetch::encode(id), fetch::encode(&secrets::require("client_secret")?));
-                Some(format!("Basic {}", BASE64_STANDARD.encode(pair)))
-            }
-            None => secrets::optional("client_secret")?.map(|secret| format!("Bearer {secret}")),
-        };
+        settings.check()?;
+        let credentials = settings.credentials()?;
         Ok(Introspect { settings, credentials })
     }
 
@@ -129,6 +150,7 @@ impl Introspect {
                 format!(r#"Bearer error="insufficient_scope", scope="{}""#, settings.scopes.join(" "));
             return Ok(Err(challenge(403, &header, "the token lacks a required scope\n")));
         }
+
         // Every identity header is replaced or removed, so that the client cannot supply one.
         for (header, member) in &settings.headers {
             match token.header_value(member) {
@@ -142,12 +164,14 @@ impl Introspect {
         Ok(Ok(token))
     }
 
+    /// Returns the identity provider's description of a token, from the cache if possible.
     fn introspect(&self, bearer: &str) -> Result<Token> {
         let key = hex::encode(Sha256::digest(bearer));
         if let Some(cached) = cache::get(&key) {
             metrics::add("cache_hits", 1);
             return Token::parse(&cached);
         }
+
         metrics::add("cache_misses", 1);
         let mut request = fetch::post("idp", &self.settings.path)
             .header("accept", "application/json")
@@ -157,6 +181,7 @@ impl Introspect {
         }
         let response = request.coalesce().send()?.error_for_status()?;
         let token = Token::parse(&response.body)?;
+
         let ttl = if token.is_valid(None) {
             self.settings.cache_ttl.min(token.remaining())
         } else {
@@ -167,7 +192,7 @@ impl Introspect {
     }
 }
 
-/// An error response as in RFC 6750, section 3.
+/// Creates an error response as in RFC 6750, section 3.
 fn challenge(status: u16, header: &str, message: &str) -> Response {
     Response::text(status, message).with_header("www-authenticate", header)
 }

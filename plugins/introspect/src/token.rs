@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use piko_plugin_sdk::{Result, Value, clock, serde_json};
 
-/// What providers call a bearer access token, if they name the type at all.
+/// The names that providers give to the type of a bearer access token. The empty one stands for a missing member.
 const ACCESS_TYPES: [&str; 8] =
     ["", "bearer", "jwt", "at+jwt", "access", "access_token", "access-token", "accesstoken"];
 
+/// The identity provider's description of a token, which is a JSON object with a boolean `active`.
 pub(crate) struct Token(Value);
 
 impl Token {
@@ -18,28 +19,45 @@ impl Token {
         }
     }
 
-    /// Whether this is a bearer access token that is valid now, and for `audience` if one is given.
+    /// Returns whether this is a bearer access token that is valid now, and for `audience` if one is given.
     pub(crate) fn is_valid(&self, audience: Option<&str>) -> bool {
-        // Providers report their other tokens as active too, whatever the hint.
-        let is_access = |member: &&str| {
-            let kind = self.text(member).to_ascii_lowercase();
-            // RFC 8693 has the same names as URNs.
-            ACCESS_TYPES.contains(&kind.rsplit([':', '/']).next().unwrap_or_default())
-        };
-        let is_for = |audience: &str| match &self.0["aud"] {
-            Value::Array(audiences) => audiences.iter().any(|one| one == audience),
-            one => one == audience,
-        };
         self.0["active"] == true
             && !self.remaining().is_zero()
-            && (self.0["nbf"].is_null() || self.time("nbf").is_some_and(|nbf| nbf <= clock::unix_time()))
-            && ["token_type", "token_use", "typ"].iter().all(is_access)
-            // A bound token needs a proof of possession (RFC 9449, section 7.2; RFC 8705, section 3), which is not checked.
-            && self.0["cnf"].is_null()
-            && audience.is_none_or(is_for)
+            && self.has_started()
+            && self.is_access_token()
+            && !self.is_bound()
+            && audience.is_none_or(|audience| self.has_audience(audience))
     }
 
-    /// The time until `exp`. A malformed `exp` counts as expired.
+    fn has_started(&self) -> bool {
+        self.0["nbf"].is_null() || self.time("nbf").is_some_and(|nbf| nbf <= clock::unix_time())
+    }
+
+    /// Checks the token's type, because providers report their other tokens as active too, whatever `token_type_hint`
+    /// says.
+    fn is_access_token(&self) -> bool {
+        ["token_type", "token_use", "typ"].iter().all(|member| {
+            let kind = self.text(member).to_ascii_lowercase();
+            // RFC 8693 writes the same names as URNs, so only the last part counts.
+            let name = kind.rsplit([':', '/']).next().unwrap_or_default();
+            ACCESS_TYPES.contains(&name)
+        })
+    }
+
+    /// Returns whether the token needs a proof of possession (RFC 9449, section 7.2; RFC 8705, section 3), which this
+    /// plugin does not check.
+    fn is_bound(&self) -> bool {
+        !self.0["cnf"].is_null()
+    }
+
+    fn has_audience(&self, audience: &str) -> bool {
+        match &self.0["aud"] {
+            Value::Array(audiences) => audiences.iter().any(|one| one == audience),
+            one => one == audience,
+        }
+    }
+
+    /// Returns the time until `exp`. A malformed `exp` counts as expired.
     pub(crate) fn remaining(&self) -> Duration {
         if self.0["exp"].is_null() {
             return Duration::MAX;
@@ -51,17 +69,19 @@ impl Token {
         self.text("scope").split(' ').any(|granted| granted == scope)
     }
 
-    /// A member as text, or as JSON unless it is a string. None if it is missing or has control characters.
+    /// Returns a member as a header's value: a string as it is, and any other type as JSON. Returns `None` if the
+    /// member is missing or has control characters.
     pub(crate) fn header_value(&self, member: &str) -> Option<String> {
         let value = match &self.0[member] {
             Value::Null => return None,
             Value::String(text) => text.clone(),
             other => other.to_string(),
         };
-        (!value.bytes().any(|b| b.is_ascii_control())).then_some(value)
+        if value.bytes().any(|b| b.is_ascii_control()) { None } else { Some(value) }
     }
 
-    /// The members as claims. A token of the client credentials grant may have no `sub`, so its client is the user.
+    /// Returns the members as claims. A token of the client credentials grant may have no `sub`, so its client is the
+    /// user.
     pub(crate) fn into_claims(mut self) -> Result<Value> {
         let has_subject = !self.0["sub"].is_null() && self.0["sub"] != "";
         let member = if has_subject { "sub" } else { "client_id" };

@@ -9,7 +9,8 @@ use piko_plugin_sdk::{
 };
 use serde::Deserialize;
 
-/// Longer keys are unknown without asking the API. Host names have at most 253 bytes.
+/// The longest key, in bytes. Longer ones count as unknown without a query to the API. Host names have at most 253
+/// bytes.
 const MAX_KEY: usize = 256;
 
 /// The part of a request to look up.
@@ -28,11 +29,16 @@ enum Key {
 #[serde(deny_unknown_fields, default)]
 struct Settings {
     key: Key,
+    /// The path or query to append to the backend's URL, in which `{key}` stands for the key.
     path: String,
+    /// The member of the API's response that names the endpoint.
     field: String,
+    /// The endpoint for a missing or unknown key. If it is unset, such requests get 404.
     default: Option<String>,
+    /// How long an endpoint is cached.
     #[serde(deserialize_with = "config::duration")]
     cache_ttl: Duration,
+    /// How long an unknown key is cached.
     #[serde(deserialize_with = "config::duration")]
     negative_ttl: Duration,
 }
@@ -52,6 +58,7 @@ impl Default for Settings {
 
 struct Lookup {
     settings: Settings,
+    /// The bearer token for the API.
     token: Option<String>,
 }
 
@@ -72,11 +79,9 @@ impl Plugin for Lookup {
         if request.protocol() != Protocol::Http {
             return Ok(Verdict::Next);
         }
-        // Percent-encoding leaves dots as they are, and these would be dot segments in the API's path.
-        let is_usable = |key: &String| key.len() <= MAX_KEY && !matches!(key.as_str(), "" | "." | "..");
-        let found = match self.key(request).filter(is_usable) {
-            Some(key) => self.resolve(&key)?,
-            None => None,
+        let found = match self.key(request) {
+            Some(key) if is_usable(&key) => self.resolve(&key)?,
+            _ => None,
         };
         let Some(endpoint) = found.as_ref().or(self.settings.default.as_ref()) else {
             return Ok(Response::text(404, "no endpoint is registered for this request\n").into());
@@ -93,7 +98,8 @@ impl Lookup {
             Key::Subdomain => Some(request.host().split_once('.')?.0.to_owned()),
             Key::PathSegment => {
                 let path = request.path();
-                Some(percent_decode_str(path.split('/').nth(1)?).decode_utf8().ok()?.into_owned())
+                let segment = path.split('/').nth(1)?;
+                Some(percent_decode_str(segment).decode_utf8().ok()?.into_owned())
             }
             Key::Header(name) => request.header(name),
             Key::Query(name) => request.query(name),
@@ -105,12 +111,14 @@ impl Lookup {
         }
     }
 
-    /// Returns None if the API does not know the key. That is cached as an empty value.
+    /// Returns the key's endpoint, or `None` if the API does not know the key. An unknown key is cached as an empty
+    /// value.
     fn resolve(&self, key: &str) -> Result<Option<String>> {
         if let Some(cached) = cache::get_text(key) {
             metrics::add("cache_hits", 1);
-            return Ok((!cached.is_empty()).then_some(cached));
+            return Ok(if cached.is_empty() { None } else { Some(cached) });
         }
+
         metrics::add("cache_misses", 1);
         let settings = &self.settings;
         let path = settings.path.replace("{key}", &fetch::encode(key));
@@ -123,6 +131,7 @@ impl Lookup {
             cache::set(key, "", settings.negative_ttl);
             return Ok(None);
         }
+
         let body = response.error_for_status()?.body_json()?;
         let endpoint = member(&body, &settings.field).as_str().filter(|endpoint| !endpoint.is_empty());
         let endpoint =
@@ -132,7 +141,12 @@ impl Lookup {
     }
 }
 
-/// The member with this name, or else at this dotted path. Claim names are often URLs, which contain dots.
+fn is_usable(key: &str) -> bool {
+    // Percent-encoding leaves dots as they are, so `.` and `..` would be dot segments in the API's path.
+    key.len() <= MAX_KEY && !matches!(key, "" | "." | "..")
+}
+
+/// Returns the member with this name, or else at this dotted path. Claim names are often URLs, which contain dots.
 fn member<'a>(object: &'a Value, name: &str) -> &'a Value {
     object.get(name).unwrap_or_else(|| name.split('.').fold(object, |value, name| &value[name]))
 }

@@ -10,7 +10,7 @@ struct Settings {
     routes: Vec<RouteConfig>,
     /// The endpoint for unmatched requests. If unset, they keep their original endpoint.
     default: Option<String>,
-    /// Respond with 404 to unmatched requests.
+    /// Whether unmatched requests get 404 when there is no `default`.
     #[serde(default)]
     strict: bool,
 }
@@ -18,17 +18,17 @@ struct Settings {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RouteConfig {
-    /// A case-insensitive glob without a port: `*.example.com`. Default: every host.
+    /// A case-insensitive glob for the host without its port, such as `*.example.com`. The default matches every host.
     #[serde(default = "everything")]
     host: String,
-    /// Whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`. Default: every path.
+    /// A prefix of whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`. The default matches every path.
     #[serde(default = "root")]
     path: String,
     endpoint: String,
-    /// Skip the route while its endpoint has no upstream.
+    /// Whether to skip the route while its endpoint has no upstream.
     #[serde(default)]
     only_if_live: bool,
-    /// Remove `path` from the request.
+    /// Whether to remove `path` from the request's target.
     #[serde(default)]
     strip_prefix: bool,
 }
@@ -49,10 +49,27 @@ struct PathRouter {
 
 struct Route {
     host: WildMatch,
+    /// The prefix without a trailing slash, so it is empty for the root.
     path: String,
     endpoint: String,
     only_if_live: bool,
     strip_prefix: bool,
+}
+
+impl Route {
+    fn new(index: usize, route: RouteConfig) -> Result<Route> {
+        config::check_endpoint(&format!("routes[{index}].endpoint"), &route.endpoint)?;
+        if !route.path.starts_with('/') {
+            return Err(format!("routes[{index}].path: {:?} does not begin with /", route.path).into());
+        }
+        Ok(Route {
+            host: WildMatch::new(&route.host.to_ascii_lowercase()),
+            path: route.path.trim_end_matches('/').to_owned(),
+            endpoint: route.endpoint,
+            only_if_live: route.only_if_live,
+            strip_prefix: route.strip_prefix,
+        })
+    }
 }
 
 #[plugin]
@@ -62,20 +79,10 @@ impl Plugin for PathRouter {
         if let Some(default) = &settings.default {
             config::check_endpoint("default", default)?;
         }
-        let route = |(at, route): (usize, RouteConfig)| {
-            config::check_endpoint(&format!("routes[{at}].endpoint"), &route.endpoint)?;
-            if !route.path.starts_with('/') {
-                return Err(format!("routes[{at}].path: {:?} does not begin with /", route.path).into());
-            }
-            Ok(Route {
-                host: WildMatch::new(&route.host.to_ascii_lowercase()),
-                path: route.path.trim_end_matches('/').to_owned(),
-                endpoint: route.endpoint,
-                only_if_live: route.only_if_live,
-                strip_prefix: route.strip_prefix,
-            })
-        };
-        let routes = settings.routes.into_iter().enumerate().map(route).collect::<Result<_>>()?;
+        let mut routes = Vec::new();
+        for (index, route) in settings.routes.into_iter().enumerate() {
+            routes.push(Route::new(index, route)?);
+        }
         Ok(PathRouter { routes, default: settings.default, strict: settings.strict })
     }
 
@@ -85,21 +92,17 @@ impl Plugin for PathRouter {
             return Ok(Verdict::Next);
         }
         let target = request.path_with_query();
-        let route = self.find(&request.host(), &target);
-        let Some(endpoint) = route.map(|route| &route.endpoint).or(self.default.as_ref()) else {
-            return Ok(if self.strict {
-                Response::text(404, "no route fits\n").into()
-            } else {
-                Verdict::Next
-            });
-        };
-        request.set_endpoint(endpoint)?;
-        match route {
-            Some(route) if route.strip_prefix && !route.path.is_empty() => {
-                strip(request, &target, &route.path)
+        if let Some(route) = self.find(&request.host(), &target) {
+            request.set_endpoint(&route.endpoint)?;
+            if route.strip_prefix && !route.path.is_empty() {
+                return strip(request, &target, &route.path);
             }
-            _ => Ok(Verdict::Next),
+        } else if let Some(default) = &self.default {
+            request.set_endpoint(default)?;
+        } else if self.strict {
+            return Ok(Response::text(404, "no route fits\n").into());
         }
+        Ok(Verdict::Next)
     }
 }
 
@@ -119,7 +122,7 @@ impl PathRouter {
 fn strip(request: &Request, target: &str, prefix: &str) -> Result<Verdict> {
     let rest = &target[prefix.len()..];
     let slash = if rest.starts_with('/') { "" } else { "/" };
-    // The client chose the target, so this is its error and must not count as a plugin failure.
+    // The client chose the target, so a rejected edit is the client's error and must not count as a plugin failure.
     if request.set_path_with_query(&format!("{slash}{rest}")).is_err() {
         return Ok(Response::text(400, "the request target is malformed\n").into());
     }

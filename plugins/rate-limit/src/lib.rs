@@ -1,4 +1,5 @@
-//! Per-client token bucket rate limit on one node. Responds with 429 and `Retry-After` when a bucket is empty.
+//! A rate limit on one node, with a token bucket for each client. The plugin responds with 429 and `Retry-After` when a
+//! bucket is empty.
 //!
 //! Buckets live in `kv`, so all instances share them. Each has two counters: the amount consumed, and the
 //! time of the last refill.
@@ -11,17 +12,18 @@ use serde::Deserialize;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RateLimit {
-    /// Tokens added in each `per` interval.
+    /// The number of tokens added in each `per` interval.
     rate: u32,
     #[serde(default)]
     per: Per,
-    /// Bucket capacity. Default: `rate`.
+    /// The bucket's capacity in tokens. The default is `rate`.
     burst: Option<u32>,
-    /// How clients are identified. Default: by address.
+    /// How clients are identified. The default is by address.
     #[serde(default)]
     by: By,
 }
 
+/// The interval of `rate`. Each variant's value is its length in seconds.
 #[derive(Deserialize, Default, Clone, Copy)]
 #[serde(rename_all = "snake_case")]
 enum Per {
@@ -39,7 +41,7 @@ enum By {
     Address,
     /// A header's value, such as the tenant that `api-key` sets.
     Header(String),
-    /// The endpoint: one bucket for all its clients.
+    /// The endpoint, whose clients all share one bucket.
     Endpoint,
 }
 
@@ -52,19 +54,20 @@ impl RateLimit {
         }
     }
 
-    /// Units per token, scaled so that each millisecond refills `rate` units.
-    fn token(&self) -> i64 {
+    /// Returns the number of units in a token. Buckets count in units, of which each millisecond refills `rate`.
+    fn units_per_token(&self) -> i64 {
         1000 * self.per as i64
     }
 
-    fn size(&self) -> i64 {
-        i64::from(self.burst.unwrap_or(self.rate)) * self.token()
+    /// Returns a bucket's capacity in units.
+    fn capacity(&self) -> i64 {
+        i64::from(self.burst.unwrap_or(self.rate)) * self.units_per_token()
     }
 
-    /// Buckets expire after ten times their fill time. An idle bucket is full by then, and a client in
-    /// steady use gains at most a tenth.
+    /// Returns how long a bucket lives, which is ten times its fill time and at least a minute. An idle bucket is full
+    /// by then, and a client in steady use gains at most a tenth.
     fn lifetime_ms(&self) -> u64 {
-        (self.size() as u64 * 10 / u64::from(self.rate)).max(60_000)
+        (self.capacity() as u64 * 10 / u64::from(self.rate)).max(60_000)
     }
 
     fn key(&self, request: &Request) -> Vec<u8> {
@@ -77,26 +80,43 @@ impl RateLimit {
 
     /// Takes one token. The error holds the seconds until one is available.
     fn take(&self, bucket: &str, now_ms: i64, store: &impl Counters) -> Result<(), i64> {
-        let taken = format!("t:{bucket}");
-        let filled = format!("f:{bucket}");
-        let rate = i64::from(self.rate);
-        let since = now_ms - store.add(&filled, 0);
-        // The instance that advances the timestamp does the refill. A concurrent advance shows in the sum.
-        if since > 0 && store.add(&filled, since) == now_ms {
-            let have = store.add(&taken, 0);
-            let refill = since.saturating_mul(rate).min(have);
-            if refill > 0 {
-                store.add(&taken, -refill);
-            }
-        } else if since > 0 {
-            store.add(&filled, -since);
-        }
-        let over = store.add(&taken, self.token()) - self.size();
-        if over <= 0 {
+        let taken_key = format!("t:{bucket}");
+        let filled_key = format!("f:{bucket}");
+        self.refill(&taken_key, &filled_key, now_ms, store);
+
+        let taken = store.add(&taken_key, self.units_per_token());
+        let shortfall = taken - self.capacity();
+        if shortfall <= 0 {
             return Ok(());
         }
-        store.add(&taken, -self.token());
-        Err((over + rate * 1000 - 1) / (rate * 1000))
+
+        // A rejected request costs nothing, so put its token back.
+        store.add(&taken_key, -self.units_per_token());
+        let units_per_second = i64::from(self.rate) * 1000;
+        Err((shortfall + units_per_second - 1) / units_per_second)
+    }
+
+    /// Gives a bucket the units that it has earned since its last refill. `taken_key` counts the units consumed, and
+    /// `filled_key` holds the time of that refill.
+    fn refill(&self, taken_key: &str, filled_key: &str, now_ms: i64, store: &impl Counters) {
+        let elapsed_ms = now_ms - store.add(filled_key, 0);
+        if elapsed_ms <= 0 {
+            return;
+        }
+
+        // The instance that advances the timestamp does the refill. If the sum shows that another instance has advanced
+        // it meanwhile, this one undoes its own addition.
+        let filled_ms = store.add(filled_key, elapsed_ms);
+        if filled_ms != now_ms {
+            store.add(filled_key, -elapsed_ms);
+            return;
+        }
+
+        let taken = store.add(taken_key, 0);
+        let refill = elapsed_ms.saturating_mul(i64::from(self.rate)).min(taken);
+        if refill > 0 {
+            store.add(taken_key, -refill);
+        }
     }
 }
 
@@ -108,11 +128,13 @@ fn client(address: String) -> String {
     }
 }
 
-/// Atomic counters.
+/// The atomic counters that hold the buckets. Tests supply their own.
 trait Counters {
+    /// Adds `delta`, which may be 0 to read, and returns the new value.
     fn add(&self, key: &str, delta: i64) -> i64;
 }
 
+/// Counters in the node's `kv` store.
 struct Kv {
     lifetime_ms: u64,
 }
@@ -136,9 +158,8 @@ impl Plugin for RateLimit {
         let key = self.key(request);
         let bucket = String::from_utf8_lossy(&key[..key.len().min(256)]);
         let store = Kv { lifetime_ms: self.lifetime_ms() };
-        // Monotonic milliseconds.
-        let now = (clock::monotonic_ns() / 1_000_000) as i64;
-        match self.take(&bucket, now, &store) {
+        let now_ms = (clock::monotonic_ns() / 1_000_000) as i64;
+        match self.take(&bucket, now_ms, &store) {
             Ok(()) => Verdict::Next,
             Err(seconds) => {
                 metrics::counter_add("limited", 1);

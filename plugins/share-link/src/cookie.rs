@@ -4,19 +4,21 @@ use piko_plugin_sdk::{Request, Result};
 
 use crate::link::Link;
 
-/// `__Host-` keeps sibling hosts from setting it.
+/// The cookie's name. The prefix `__Host-` keeps sibling hosts from setting it.
 const NAME: &str = "__Host-piko_link";
 
-/// A browser has at most a partitioned and an unpartitioned cookie of one name. Each one costs a signature check.
+/// The most cookies that are tried, since each costs a signature check. A browser has at most a partitioned and an
+/// unpartitioned cookie of one name.
 const MAX_TOKENS: usize = 2;
 
-/// The value of `Set-Cookie`. Browsers that block third-party cookies still accept a partitioned one in an iframe.
+/// Returns the value of `Set-Cookie`. Browsers that block third-party cookies still accept a partitioned one in an
+/// iframe.
 pub(crate) fn set(token: &str, link: &Link) -> String {
     let max_age = link.seconds_left;
     format!("{NAME}={token}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite=None; Partitioned")
 }
 
-/// The tokens in the request's cookies, unverified.
+/// Returns the tokens in the request's cookies, unverified.
 pub(crate) fn tokens(request: &Request) -> Vec<String> {
     let header = header(request);
     let tokens = pairs(&header).filter_map(token).take(MAX_TOKENS);
@@ -38,7 +40,7 @@ pub(crate) fn remove(request: &Request) -> Result<()> {
     Ok(())
 }
 
-/// The node joins all cookies in one header.
+/// Returns all of the request's cookies, which the node has joined in one header.
 fn header(request: &Request) -> Vec<u8> {
     request.header_bytes("cookie").unwrap_or_default()
 }

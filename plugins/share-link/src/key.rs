@@ -6,17 +6,18 @@ use hmac::{Hmac, KeyInit, Mac};
 use piko_plugin_sdk::{Result, Value, crypto, serde_json};
 use sha2::{Sha256, Sha384, Sha512};
 
-/// The size of the hash of HS256 (RFC 7518, section 3.2), which `piko token new` requires too.
+/// The shortest secret, in bytes. This is the size of HS256's hash (RFC 7518, section 3.2), which `piko token new`
+/// requires too.
 const MIN_SECRET: usize = 32;
 
-/// One algorithm for each type of public key.
+/// One algorithm for each type of public key. A key is usable if the node accepts it for one of them.
 const KEY_TYPES: [&str; 4] = ["RS256", "ES256", "ES384", "EdDSA"];
 
-/// The operator's key decides between an HMAC and a signature. If a token could, anyone who knows a public key could use
-/// it as a secret (RFC 8725, section 2.1).
+/// The operator's key, whose type decides between an HMAC and a signature. If a token could decide that, anyone who
+/// knows a public key could use it as a secret (RFC 8725, section 2.1).
 pub(crate) enum Key {
     Secret(Vec<u8>),
-    /// In PEM.
+    /// A public key in PEM.
     Public(Vec<u8>),
 }
 
@@ -47,12 +48,13 @@ impl Key {
         Ok(Key::Public(text.into()))
     }
 
-    /// The payload of a token that this key has signed.
+    /// Returns the payload of a token that this key has signed.
     pub(crate) fn open(&self, token: &str) -> Option<Value> {
         let (signed, signature) = token.rsplit_once('.')?;
         let (header, payload) = signed.split_once('.')?;
         let header = decode_json(header)?;
-        // No extension is understood (RFC 7515, section 4.1.11).
+        // `crit` lists extensions that a verifier must understand, and this one understands none (RFC 7515, section
+        // 4.1.11).
         if header.get("crit").is_some() {
             return None;
         }

@@ -1,4 +1,7 @@
 //! Expiring links for browsers: a JWT in the URL, which is exchanged for a cookie.
+//!
+//! Start at `on_authenticate`. It finds a token in the URL with `target` or in the request's cookies with `cookie`.
+//! `key` checks the token's signature, `link` checks its claims, and `origin` decides which pages may use the cookie.
 
 mod cookie;
 mod key;
@@ -12,6 +15,7 @@ use piko_plugin_sdk::{Authentication, Config, Plugin, Request, Response, Result,
 use serde::Deserialize;
 use target::Target;
 
+/// The plugin's `config`, which has no keys. It is parsed so that any key is an error.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Settings {}
@@ -38,9 +42,10 @@ impl Plugin for ShareLink {
             };
             return Ok(Authentication::deny(response));
         }
+
         // A cookie that is no longer valid must not keep its visitor from another method, such as a login.
-        let Some(link) = cookie::tokens(request).iter().find_map(|token| self.verify(token, request).ok())
-        else {
+        let tokens = cookie::tokens(request);
+        let Some(link) = tokens.iter().find_map(|token| self.verify(token, request).ok()) else {
             return Ok(Authentication::skip());
         };
         if !origin::may_use_cookie(request) {
@@ -62,7 +67,8 @@ impl Plugin for ShareLink {
         };
         // Only a redirect takes the token out of the address bar, where the page's scripts could read it.
         let mut response = redirect(&target, &request.header("x-forwarded-prefix").unwrap_or_default());
-        // The endpoint may be a route's by now. It is checked whenever the cookie is used.
+        // The endpoint is not checked here, because a route may have changed it. It is checked whenever the cookie is
+        // used.
         if let Ok(link) = Link::verify(&target.token, &self.key, request) {
             response = response.with_header("set-cookie", cookie::set(&target.token, &link));
         }
@@ -71,7 +77,7 @@ impl Plugin for ShareLink {
 }
 
 impl ShareLink {
-    /// The link, if it opens the request's host and endpoint now.
+    /// Returns the token's link, if it opens the request's host and endpoint now.
     fn verify(&self, token: &str, request: &Request) -> Result<Link, Refusal> {
         let link = Link::verify(token, &self.key, request)?;
         link.check_endpoint(request)?;
@@ -88,6 +94,7 @@ fn remove_tokens(request: &Request) -> Result<()> {
     Ok(())
 }
 
+/// Redirects to the same URL without the token. `prefix` is what a route has stripped from the path.
 fn redirect(target: &Target, prefix: &str) -> Response {
     private(Response::new(303).with_header("location", target.location(prefix)))
 }

@@ -6,10 +6,11 @@ use serde::Deserialize;
 use crate::key::Key;
 use crate::origin;
 
-/// Browsers drop a cookie whose name and value exceed 4096 bytes.
+/// The longest token, in bytes. Browsers drop a cookie whose name and value exceed 4096 bytes.
 const MAX_TOKEN: usize = 4000;
 
-/// In seconds, this is the year 5138. In milliseconds, it is 1973.
+/// The largest `exp`, which catches one that was given in milliseconds. As seconds, this is the year 5138, and as
+/// milliseconds it is 1973.
 const MAX_EXPIRY: f64 = 1e11;
 
 /// The user of a link without `sub`.
@@ -32,10 +33,10 @@ pub(crate) enum Refusal {
 
 /// A token that the key has signed, and that is valid now at the request's host.
 pub(crate) struct Link {
-    /// A JSON object with `sub`.
+    /// The token's claims, as a JSON object that always has `sub`.
     claims: Value,
     grant: Grant,
-    /// Until `exp`.
+    /// The time until `exp`, rounded up.
     pub(crate) seconds_left: u64,
 }
 
@@ -58,6 +59,7 @@ enum EndpointGrant {
 }
 
 impl Link {
+    /// Checks the token's signature, lifetime and audience, but not the request's endpoint.
     pub(crate) fn verify(token: &str, key: &Key, request: &Request) -> Result<Link, Refusal> {
         if token.len() > MAX_TOKEN {
             return Err(Refusal::TooLong);
@@ -80,7 +82,8 @@ impl Link {
     }
 
     pub(crate) fn check_endpoint(&self, request: &Request) -> Result<(), Refusal> {
-        // Both select an endpoint or a port regardless of the host, which is all that `aud` restricts.
+        // A connection and `x-piko-endpoint` both select an endpoint or a port regardless of the host, which is all
+        // that `aud` restricts.
         if request.protocol() != Protocol::Http || request.header_bytes("x-piko-endpoint").is_some() {
             return Err(Refusal::OtherEndpoint);
         }
@@ -97,7 +100,7 @@ impl Link {
 }
 
 impl Grant {
-    /// `endpoint` is `NAME` or `TENANT/NAME`.
+    /// Returns whether the grant covers `endpoint`, which is `NAME` or `TENANT/NAME`.
     fn permits(&self, endpoint: &str) -> bool {
         let Some((tenant, name)) = endpoint.split_once('/') else {
             return self.tenant.is_none() && self.lists(endpoint);
@@ -116,7 +119,7 @@ impl Grant {
     }
 }
 
-/// Checks `exp` and `nbf` (RFC 7519, sections 4.1.4 and 4.1.5).
+/// Checks `exp` and `nbf` (RFC 7519, sections 4.1.4 and 4.1.5), and returns the seconds until `exp`.
 fn seconds_left(claims: &Value) -> Result<u64, Refusal> {
     let now = clock::unix_time().as_secs_f64();
     let expiry = claims["exp"].as_f64().ok_or(Refusal::Invalid)?;
@@ -134,7 +137,7 @@ fn seconds_left(claims: &Value) -> Result<u64, Refusal> {
     Ok((expiry - now).ceil() as u64)
 }
 
-/// `audience` is one value or a list (RFC 7519, section 4.1.3).
+/// Returns whether `audience` names the request's host and port. It is one value or a list (RFC 7519, section 4.1.3).
 fn is_for_host(audience: &Value, request: &Request) -> bool {
     let audiences = audience.as_array().map_or(std::slice::from_ref(audience), Vec::as_slice);
     audiences.iter().filter_map(Value::as_str).any(|host| origin::is_own_authority(host, request))

@@ -10,7 +10,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// None if the query does not have the parameter.
+    /// Splits the token from the rest of a target. Returns `None` if the query does not have the parameter.
     pub(crate) fn with_token(target: &str) -> Option<Target> {
         let (path, query) = target.split_once('?')?;
         let (_, token) = query.split('&').find_map(split_at_token)?;
@@ -19,8 +19,8 @@ impl Target {
         Some(Target { token: token.to_owned(), rest })
     }
 
-    /// The target without the token, as a reference that stays on this host. `prefix` is what a route has stripped from the
-    /// path. A client may have chosen it.
+    /// Returns the target without the token, as a reference that stays on this host. `prefix` is what a route has
+    /// stripped from the path. A client may have chosen it.
     pub(crate) fn location(&self, prefix: &str) -> String {
         let is_path = prefix.starts_with('/') && prefix.bytes().all(|byte| byte.is_ascii_graphic());
         let prefix = if is_path { prefix.trim_end_matches('/') } else { "" };
@@ -34,8 +34,8 @@ impl Target {
     }
 }
 
-/// Splits one pair of a query into the text before the parameter and the token. A link may have been escaped for HTML once
-/// too often, or appended to a URL that already had a query.
+/// Splits one pair of a query into the text before the parameter and the token. A link may have been escaped for HTML
+/// once too often, or appended to a URL that already had a query.
 fn split_at_token(pair: &str) -> Option<(&str, &str)> {
     let (before, token) = pair.split_once(PARAMETER)?;
     match before {
@@ -44,7 +44,7 @@ fn split_at_token(pair: &str) -> Option<(&str, &str)> {
     }
 }
 
-/// What remains of a pair, if anything.
+/// Returns what remains of a query's pair without the token, if anything does.
 fn without_token(pair: &str) -> Option<&str> {
     match split_at_token(pair) {
         None => Some(pair),

@@ -31,7 +31,7 @@ fn token() -> String {
     sign(&json!({"alg": "HS256"}), &claims(), SECRET)
 }
 
-/// A token with one claim replaced, or removed if `value` is null.
+/// Returns a token with one claim replaced, or removed if `value` is null.
 fn token_with(claim: &str, value: Value) -> String {
     let mut claims = claims();
     claims[claim] = value;

@@ -1,6 +1,7 @@
 //! Access control by signed, expiring URLs.
 //!
-//! Format: `/file?x=1&expires=1767225600&signature=HEX`, with the HMAC-SHA256 of everything before `&signature=`.
+//! A signed URL looks like `/file?x=1&expires=1767225600&signature=HEX`. The signature is the HMAC-SHA256 of everything
+//! before `&signature=`.
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use piko_plugin::{Plugin, Request, Verdict, clock, config, plugin, respond};
@@ -24,7 +25,7 @@ enum Refusal {
 impl SignedUrl {
     fn check(self) -> Result<Self, String> {
         match self.secrets.iter().position(|secret| secret.len() < 16) {
-            Some(at) => Err(format!("secrets[{at}]: has fewer than 16 characters")),
+            Some(index) => Err(format!("secrets[{index}]: has fewer than 16 characters")),
             None if self.secrets.is_empty() => Err("secrets: has none, so nobody could pass".into()),
             None => Ok(self),
         }
@@ -35,12 +36,12 @@ impl SignedUrl {
         let (_, query) = signed.split_once('?').ok_or(Refusal::Unsigned)?;
         let (_, expires) = query.rsplit_once("expires=").ok_or(Refusal::Unsigned)?;
         let signature = hex::decode(signature).map_err(|_| Refusal::Forged)?;
-        let good = self.secrets.iter().any(|secret| {
+        let is_authentic = self.secrets.iter().any(|secret| {
             // HMAC accepts keys of any length (RFC 2104). The comparison runs in constant time.
             Hmac::<Sha256>::new_from_slice(secret.as_bytes())
                 .is_ok_and(|mac| mac.chain_update(signed).verify_slice(&signature).is_ok())
         });
-        if !good {
+        if !is_authentic {
             return Err(Refusal::Forged);
         }
         // `expires` must be the last signed parameter; earlier occurrences are ignored.

@@ -16,6 +16,7 @@ use sha2::Sha256;
 #[serde(deny_unknown_fields)]
 struct Settings {
     provider: Provider,
+    /// How far a signed timestamp may be from the node's clock, in either direction.
     #[serde(default = "default_tolerance", deserialize_with = "config::duration")]
     tolerance: Duration,
 }
@@ -26,6 +27,7 @@ fn default_tolerance() -> Duration {
 
 struct WebhookSignature {
     settings: Settings,
+    /// The current key, and the previous one during a rotation.
     keys: Vec<Hmac<Sha256>>,
 }
 
@@ -42,7 +44,10 @@ impl Plugin for WebhookSignature {
 
     /// Rejects what it can before the node buffers the body.
     fn on_request(&self, request: &Request) -> Result<Verdict> {
-        Ok(self.signed(request).map_or_else(reject, |_| Verdict::ReadBody))
+        match self.signed(request) {
+            Ok(_) => Ok(Verdict::ReadBody),
+            Err(reason) => Ok(reject(reason)),
+        }
     }
 
     fn on_request_body(&self, request: &Request, body: &[u8]) -> Result<Verdict> {

@@ -7,7 +7,8 @@ use piko_plugin_sdk::{Request, Result};
 use serde::Deserialize;
 use sha2::Sha256;
 
-/// Senders list one signature per active key. The limit bounds the work that a client can cause.
+/// The most signatures that are checked for one request. Senders list one per active key, and the limit bounds the work
+/// that a client can cause.
 const MAX_SIGNATURES: usize = 8;
 
 #[derive(Clone, Copy, Deserialize)]
@@ -16,20 +17,21 @@ pub(crate) enum Provider {
     Github,
     Stripe,
     Slack,
-    /// Standard Webhooks.
+    /// Any sender that follows the Standard Webhooks specification.
     Standard,
 }
 
-/// What a request's headers claim.
+/// The signatures in a request's headers and what they cover, not yet verified.
 pub(crate) struct Signed {
     /// The text that is signed before the body.
     pub prefix: String,
-    /// Seconds since 1970, if the provider signs a timestamp.
+    /// The signed timestamp in seconds since 1970, if the provider has one.
     pub timestamp: Option<u64>,
     pub signatures: Vec<Vec<u8>>,
 }
 
 impl Provider {
+    /// Derives the HMAC key from a secret. `name` is the secret's name, for errors.
     pub(crate) fn key(self, name: &str, secret: &str) -> Result<Hmac<Sha256>> {
         let key = match self {
             Provider::Standard => BASE64_STANDARD
@@ -42,36 +44,59 @@ impl Provider {
         Ok(Hmac::new_from_slice(&key).map_err(|_| format!("secrets.{name}: invalid length"))?)
     }
 
+    /// Reads the provider's signature headers. Returns `None` if they are missing or malformed.
     pub(crate) fn parse(self, request: &Request) -> Option<Signed> {
-        let from_hex = |text: &str| hex::decode(text).ok();
-        let (prefix, timestamp, signatures) = match self {
-            Provider::Github => {
-                let header = request.header("x-hub-signature-256")?;
-                (String::new(), None, signatures(&header, ',', "sha256=", from_hex))
-            }
-            Provider::Stripe => {
-                let header = request.header("stripe-signature")?;
-                let time = header.split(',').find_map(|item| item.trim().strip_prefix("t="))?;
-                (format!("{time}."), Some(time.parse().ok()?), signatures(&header, ',', "v1=", from_hex))
-            }
-            Provider::Slack => {
-                let time = request.header("x-slack-request-timestamp")?;
-                let header = request.header("x-slack-signature")?;
-                (format!("v0:{time}:"), Some(time.parse().ok()?), signatures(&header, ',', "v0=", from_hex))
-            }
-            Provider::Standard => {
-                // Svix, where the standard comes from, has its own prefix.
-                let prefix = if request.header("webhook-id").is_some() { "webhook" } else { "svix" };
-                let part = |name: &str| request.header(&format!("{prefix}-{name}"));
-                let id = part("id")?;
-                let time = part("timestamp")?;
-                let header = part("signature")?;
-                let listed = signatures(&header, ' ', "v1,", |text| BASE64_STANDARD.decode(text).ok());
-                (format!("{id}.{time}."), Some(time.parse().ok()?), listed)
-            }
+        let signed = match self {
+            Provider::Github => parse_github(request)?,
+            Provider::Stripe => parse_stripe(request)?,
+            Provider::Slack => parse_slack(request)?,
+            Provider::Standard => parse_standard(request)?,
         };
-        (!signatures.is_empty()).then_some(Signed { prefix, timestamp, signatures })
+        if signed.signatures.is_empty() { None } else { Some(signed) }
     }
+}
+
+fn parse_github(request: &Request) -> Option<Signed> {
+    let header = request.header("x-hub-signature-256")?;
+    Some(Signed {
+        prefix: String::new(),
+        timestamp: None,
+        signatures: signatures(&header, ',', "sha256=", from_hex),
+    })
+}
+
+fn parse_stripe(request: &Request) -> Option<Signed> {
+    let header = request.header("stripe-signature")?;
+    let time = header.split(',').find_map(|item| item.trim().strip_prefix("t="))?;
+    Some(Signed {
+        prefix: format!("{time}."),
+        timestamp: Some(time.parse().ok()?),
+        signatures: signatures(&header, ',', "v1=", from_hex),
+    })
+}
+
+fn parse_slack(request: &Request) -> Option<Signed> {
+    let time = request.header("x-slack-request-timestamp")?;
+    let header = request.header("x-slack-signature")?;
+    Some(Signed {
+        prefix: format!("v0:{time}:"),
+        timestamp: Some(time.parse().ok()?),
+        signatures: signatures(&header, ',', "v0=", from_hex),
+    })
+}
+
+fn parse_standard(request: &Request) -> Option<Signed> {
+    // Svix, where the standard comes from, has its own prefix for the header names.
+    let prefix = if request.header("webhook-id").is_some() { "webhook" } else { "svix" };
+    let part = |name: &str| request.header(&format!("{prefix}-{name}"));
+    let id = part("id")?;
+    let time = part("timestamp")?;
+    let header = part("signature")?;
+    Some(Signed {
+        prefix: format!("{id}.{time}."),
+        timestamp: Some(time.parse().ok()?),
+        signatures: signatures(&header, ' ', "v1,", from_base64),
+    })
 }
 
 /// Decodes the items of a list that start with `scheme`.
@@ -83,4 +108,12 @@ fn signatures(
 ) -> Vec<Vec<u8>> {
     let items = list.split(separator).filter_map(|item| item.trim().strip_prefix(scheme));
     items.take(MAX_SIGNATURES).filter_map(decode).collect()
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    hex::decode(text).ok()
+}
+
+fn from_base64(text: &str) -> Option<Vec<u8>> {
+    BASE64_STANDARD.decode(text).ok()
 }

@@ -4,12 +4,12 @@ use super::*;
 
 const BODY: &[u8] = br#"{"test": 2432232314}"#;
 const TIME: u64 = 1_614_265_330;
-// Computed with Python's hmac module and the key `whsec_a2V5`.
+// These signatures were computed with Python's hmac module and the key `whsec_a2V5`.
 const GITHUB: &str = "f6c4a1793ac9c3b26b309ddac39b5b4800b80aab00acf480d2953ab4662ede7f";
 const STRIPE: &str = "be5ad2a1942d5a48fb80e32660690eb4f1854feaaa2d8ee55393cc67e8e44b26";
 const SLACK: &str = "b546377566177dabbffe285a59f711e351d763124c2e8e40acc425fbda712180";
 
-/// A plugin and a correctly signed request.
+/// Returns a plugin and a correctly signed request.
 fn signed(provider: &str) -> (WebhookSignature, Request<'static>) {
     mock::set_time(TIME);
     mock::secret("signing_key", "whsec_a2V5");
@@ -22,7 +22,7 @@ fn signed(provider: &str) -> (WebhookSignature, Request<'static>) {
             .with_header("x-slack-signature", format!("v0={SLACK}")),
         _ => {
             let prefix = if provider == "svix" { "svix" } else { "webhook" };
-            // The test vector of the Standard Webhooks libraries.
+            // This is the test vector of the Standard Webhooks libraries.
             mock::secret("previous_signing_key", "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw");
             request
                 .with_header(&format!("{prefix}-id"), "msg_p5jXN8AQM9LWM0D4loKWxJek")

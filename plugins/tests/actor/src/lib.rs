@@ -2,10 +2,12 @@
 //!
 //! `config` is a name, so that several copies can be chained. The request header `x-NAME` holds the commands of
 //! `on-request`, separated by `; `. Those after a ` | ` replace them after a retry. With `x-NAME-retry: with-body` or
-//! `without-body`, it retries a status of 400 or more. It reports each request to the backend `witness`, if there is one.
+//! `without-body`, it retries a status of 400 or more. It reports each request to the backend `witness`, if there is
+//! one.
 //!
 //! `x-NAME-retry-on` lists the only statuses to retry, and `x-NAME-retry-limit` is the maximum number of retries. With
-//! `x-NAME-report`, the later hooks report too. A response hook does so before it retries, so the witness can delay that.
+//! `x-NAME-report`, the later hooks report too. A response hook does so before it retries, so the witness can delay
+//! that.
 
 use piko_plugin_sdk::{
     Chunk, Completion, Config, Plugin, Request, Response, ResponseHead, ResponseVerdict, Result, Verdict,
@@ -19,6 +21,7 @@ impl Actor {
         request.header(&format!("x-{}{suffix}", self.0))
     }
 
+    /// Returns how often this plugin has retried the request. Its state has one mark for each retry.
     fn retries(&self, request: &Request) -> usize {
         request.state(&self.0).map_or(0, |marks| marks.len())
     }
@@ -51,8 +54,8 @@ impl Actor {
         }
     }
 
-    /// Adds its name to `x-seen-by`, and the result of a retry to `x-retry`. With `x-NAME-upstream`, it names the agent in
-    /// `x-upstream`.
+    /// Adds its name to `x-seen-by`, and the result of a retry to `x-retry`. With `x-NAME-upstream`, it names the agent
+    /// in `x-upstream`.
     fn decide(&self, request: &Request, response: &ResponseHead) -> Result<()> {
         response.append_header("x-seen-by", &self.0)?;
         if self.header(request, "-upstream").is_some() {

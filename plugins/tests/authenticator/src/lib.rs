@@ -31,7 +31,7 @@ impl Plugin for Authenticator {
             return Authentication::allow(&json!({ "sub": "by-address" }));
         }
         match &self.copy {
-            Some(header) => ask_backend(header, request),
+            Some(header) => query_backend(header, request),
             None => Ok(Authentication::skip()),
         }
     }
@@ -75,7 +75,7 @@ impl Authenticator {
     }
 }
 
-/// What the hook sees, and the results of the edits that it must not make, as JSON.
+/// Describes what the hook sees, and the results of the edits that it must not make, as JSON.
 fn describe(request: &Request) -> String {
     let edits = [
         request.set_endpoint("other"),
@@ -90,18 +90,18 @@ fn describe(request: &Request) -> String {
     json!({ "target": request.path_with_query(), "headers": headers, "edits": edits }).to_string()
 }
 
-fn ask_backend(copied: &str, request: &Request) -> Result<Authentication> {
-    let mut question = fetch::get("auth", &format!("/auth/{}", request.endpoint().unwrap_or_default()));
+fn query_backend(copied: &str, request: &Request) -> Result<Authentication> {
+    let mut query = fetch::get("auth", &format!("/auth/{}", request.endpoint().unwrap_or_default()));
     for (name, value) in request.headers() {
         // The node refuses the headers that describe a connection or a body.
-        if name.starts_with('x') && !name.starts_with("x-piko-") || name == "authorization" {
-            question = question.header(&name, &value);
+        if (name.starts_with('x') && !name.starts_with("x-piko-")) || name == "authorization" {
+            query = query.header(&name, &value);
         }
     }
-    let answer = question.send()?;
-    if !answer.is_success() {
-        return Ok(Response::new(answer.status).into());
+    let response = query.send()?;
+    if !response.is_success() {
+        return Ok(Response::new(response.status).into());
     }
-    request.set_header(copied, answer.header(copied).unwrap_or_default())?;
+    request.set_header(copied, response.header(copied).unwrap_or_default())?;
     Authentication::allow(&json!({ "sub": "by-backend" }))
 }

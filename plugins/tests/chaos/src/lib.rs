@@ -1,4 +1,4 @@
-//! Test plugin that misbehaves as directed by a header, such as `x-chaos: loop`. It also edits responses.
+//! A test plugin that misbehaves as directed by a header, such as `x-chaos: loop`. It also edits responses.
 
 use piko_plugin::{
     Plugin, Request, Response, ResponseHead, Verdict, kv, log, metrics, plugin, respond, router,

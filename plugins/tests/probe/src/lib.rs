@@ -153,7 +153,7 @@ impl hooks::listen_hook::Guest for Probe {
 }
 
 impl hooks::connect_hook::Guest for Probe {
-    /// `respond` refuses the connection, with the results as the reason.
+    /// Runs the script in `x-on-connect`. Its command `respond` refuses the connection, with the results as the reason.
     fn on_connect(conn: &Request) -> Result<Admission, String> {
         Ok(match run("x-on-connect", conn, None, &[])? {
             End::Respond(results) => Admission::Deny(results),

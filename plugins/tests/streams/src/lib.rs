@@ -133,7 +133,8 @@ impl Plugin for Streams {
             "" => return Ok(()),
             "panic" => panic!("gave up on a response"),
             status => {
-                response.set_header("x-edit", response.set_status(status.parse()?).is_ok().to_string())?
+                let is_edited = response.set_status(status.parse()?).is_ok();
+                response.set_header("x-edit", is_edited.to_string())?;
             }
         }
         let code = response.error_code();
