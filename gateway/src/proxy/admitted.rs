@@ -1,4 +1,4 @@
-//! A request during admission, and after it.
+//! The forms of a request during admission ([`Pending`]) and after it ([`Admitted`]).
 
 use http::HeaderValue;
 use piko_auth::Claims;
@@ -17,19 +17,19 @@ pub(super) struct Identified {
     /// The text of the verified token, if a plugin may read it.
     pub(super) bearer: Option<Box<Secret>>,
     pub(super) as_sent: AsSent,
-    /// The endpoint of a TCP connection before the plugins.
+    /// The endpoint that a TCP connection dialed, before any plugin rerouted it.
     pub(super) dialed: Option<EndpointKey>,
-    /// The endpoint in a host of the form `PORT--NAME`. The port means nothing at another one.
+    /// The endpoint in a host of the form `PORT--NAME`. The port means nothing at any other endpoint.
     pub(super) port_owner: Option<EndpointKey>,
-    /// The host or public port, if an agent has claimed it, and the endpoint that holds it. It too means nothing at
-    /// another one.
+    /// The endpoint whose agent has claimed the request's host or public port, and that claim. The claim means nothing
+    /// at any other endpoint.
     pub(super) claim: Option<Box<(EndpointKey, ClaimedName)>>,
 }
 
-/// What policies and plugins may still change.
+/// A request during admission, whose destination and body policies and plugins may still change.
 pub(super) struct Pending {
     pub(super) client: Identified,
-    /// `None` if the request names no endpoint, which a plugin may then choose.
+    /// The endpoint that the request is at. If the request names none, a plugin may still choose one.
     pub(super) destination: Option<ResolvedEndpoint>,
     /// The request body, if a plugin has read or edited it.
     pub(super) body: Option<Box<BodyStream>>,
@@ -40,6 +40,7 @@ pub(super) struct Pending {
 pub(super) enum Progress {
     /// Policies or further plugins may have work.
     More,
+    /// Every plugin has run, and the policies have seen the result.
     Done,
 }
 
@@ -55,6 +56,11 @@ pub(super) struct Admitted {
     pub(super) as_sent: AsSent,
     /// The client's password, if it is withheld from the service but a listener may check it.
     pub(super) password: Option<HeaderValue>,
-    /// The client's token, and the tenant that it was verified for. The request ends when either is withdrawn.
-    pub(super) token: Option<(Box<Claims>, Option<TenantId>)>,
+    pub(super) token: Option<VerifiedToken>,
+}
+
+/// The client's token, and the tenant that it was verified for. The request ends when either is withdrawn.
+pub(super) struct VerifiedToken {
+    pub(super) claims: Box<Claims>,
+    pub(super) tenant: Option<TenantId>,
 }

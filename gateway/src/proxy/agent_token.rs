@@ -1,4 +1,5 @@
-//! The refusal of an agent that dials an endpoint's public URL. Its token would otherwise go to that endpoint's service.
+//! The refusal of an agent that dials an endpoint's public URL. Its token would otherwise go to that endpoint's
+//! service.
 //!
 //! Only a token that this node accepts from agents is refused. The service may be another cluster's upstream port.
 
@@ -28,6 +29,7 @@ pub(super) async fn is_present(snapshot: &Snapshot, head: &RequestHeader, tenant
     is_admitted(snapshot, &headers).await
 }
 
+/// Whether the upstream port would admit these headers because of a token, rather than anonymously.
 async fn is_admitted(snapshot: &Snapshot, headers: &HeaderMap) -> bool {
     let admitted = snapshot.guards.agents.admit(headers, None).await;
     admitted.is_ok_and(|admitted| admitted.claims.is_some())

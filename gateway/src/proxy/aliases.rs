@@ -12,7 +12,7 @@ use tracing::warn;
 
 use crate::config::UnderscoreHeaders;
 
-/// Object metadata of S3, Cloud Storage and Azure, whose names are the user's.
+/// The prefixes of object metadata in S3, Cloud Storage and Azure, whose names the user chooses.
 const METADATA: [&str; 3] = ["x-amz-meta-", "x-goog-meta-", "x-ms-meta-"];
 /// Clients choose the names, so only this many are logged per [`LOG_INTERVAL`], each once.
 const MAX_LOGGED: usize = 10;
@@ -20,6 +20,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 static LOGGED: Mutex<Vec<(HeaderName, Instant)>> = Mutex::new(Vec::new());
 
+/// Whether the policy drops or rejects this header because its name has an underscore.
 pub(super) fn is_refused_underscore(name: &HeaderName, policy: UnderscoreHeaders) -> bool {
     let name = name.as_str();
     policy != UnderscoreHeaders::Pass

@@ -32,32 +32,33 @@ pub(crate) struct RequestContext {
     pub(super) started: Instant,
     /// The tenants' generation when the request began.
     pub(super) generation: u64,
-    /// Counts the request as in flight, even if its task is aborted.
+    /// The guard that counts the request as in flight, and stops doing so even if its task is aborted.
     pub(super) in_flight: Option<GaugeGuard>,
     pub(super) client_info: ClientInfo,
     pub(super) head: ParsedHead,
-    /// The client waits for a 100 before it sends its body (RFC 9110, section 10.1.1).
+    /// Whether the client still waits for a 100 before it sends its body (RFC 9110, section 10.1.1).
     pub(super) expects_continue: bool,
     /// The size of the path and the headers, in bytes.
     pub(super) request_size: usize,
     pub(super) trace: Option<Box<Recording>>,
 
-    /// The request is an agent's handshake, which belongs on the upstream port.
+    /// Whether the request is an agent's handshake, which belongs on the upstream port.
     pub(super) has_agent_token: bool,
     /// The attempt that is being admitted or sent.
     pub(super) current: EndpointAttempt,
-    /// What outlasts an attempt. It exists once a plugin can retry the request, or has set fallbacks.
+    /// The state that outlasts an attempt. It exists once a plugin can retry the request, or has set fallbacks.
     pub(super) reroutes: Option<Box<Reroutes>>,
     /// The result of `request_filter`, until the next phase forwards it.
     pub(super) admitted: Option<Admitted>,
 
     /// The client's HTTP/1 connection.
     pub(super) connection: Option<Arc<connection::Connection>>,
-    /// Counts its connection against its tenant's share of the port.
+    /// The guard that counts the client's connection against the tenant's share of the port.
     pub(super) port_share: Option<Arc<Share>>,
 
-    /// The request is idempotent and has no body, so it may leave an upstream that could already have it.
+    /// Whether the request is idempotent and has no body, so that it may leave an upstream that could already have it.
     pub(super) repeatable: bool,
+    /// The time at which the latest selection of an upstream ended.
     pub(super) attempt_started: Option<Instant>,
     /// The time spent waiting for a permit and for upstreams.
     pub(super) queued: Duration,
@@ -66,6 +67,7 @@ pub(crate) struct RequestContext {
 
     /// The response body, which is here only during `response_filter`, and only if a plugin or `compress` may edit it.
     pub(super) response: Option<Box<ResponseBody>>,
+    /// The failure that `fail_to_proxy` has handled.
     pub(super) failure: Option<Failure>,
 }
 
@@ -100,7 +102,8 @@ impl RequestContext {
         self.current.policy.as_ref().map_or(&[], |state| state.via())
     }
 
-    /// Lets the hooks that run next call `request.retry`, and returns whether any can. None can for a connection.
+    /// Lets the hooks that run next call `request.retry`, and returns whether any can. A TCP connection is never
+    /// retried this way.
     pub(super) fn allow_retries(&mut self, client: &Client, phase: &watch::Receiver<Phase>) -> bool {
         let Some(reroutes) = &self.reroutes else { return false };
         let Some(exchange) = &mut self.current.plugins else { return false };
@@ -127,12 +130,12 @@ impl RequestContext {
         self.current.upstreams.count + self.reroutes.as_ref().map_or(0, |reroutes| reroutes.tries)
     }
 
-    /// A new chain of filters for one of the request's bodies, if it has any.
+    /// Returns a new chain of the policies' filters for one of the request's bodies, or `None` if it needs none.
     pub(super) fn body_filters(&self, body: Body) -> Option<Box<BodyStream>> {
         self.current.policy.as_ref()?.body_filters(body)
     }
 
-    /// The verified user.
+    /// The user whom a policy has verified, or else the holder of the token.
     pub(super) fn user(&self) -> Option<&str> {
         let by_policy = self.current.policy.as_ref().and_then(|state| state.user());
         by_policy.or(self.current.token_holder.as_deref())
@@ -152,7 +155,7 @@ impl RequestContext {
         self.ntlm_connection().map(|id| Key::of(id.as_bytes())).or(self.current.affinity_key)
     }
 
-    /// The host for logs and traces, which also show that of an invalid request.
+    /// The host for logs and traces. It comes from the raw head if the request was too invalid to be parsed.
     pub(super) fn logged_host<'a>(&'a self, head: &'a RequestHeader) -> Option<&'a str> {
         self.head.host().or_else(|| parse::authority(head).ok().flatten())
     }

@@ -1,4 +1,4 @@
-//! The advice for a request that a rule denied because the node did not accept the address or credential that it has.
+//! The hint for a request that a rule denied because the node did not trust its address or credential.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(super) fn hint(failure: Failure, ctx: &RequestContext) -> Option<String> {
     Some(ctx.current.policy.as_ref()?.distrust()?.to_string())
 }
 
-/// Tells the operator, who may have forgotten to list a load balancer or an origin.
+/// Logs such a denial for the operator, who may have forgotten to list a load balancer or an origin.
 pub(super) fn log(ctx: &RequestContext) {
     let Some(distrust) = ctx.current.policy.as_ref().and_then(|state| state.distrust()) else { return };
     let throttle = match distrust {

@@ -26,6 +26,7 @@ pub(super) struct EndpointAttempt {
     pub(super) policy: Option<Box<PolicyState>>,
     /// The plugins that saw the request, if they have later hooks or state.
     pub(super) plugins: Option<Box<Exchange>>,
+    /// The points in this attempt's admission from which a retry or a fallback can start.
     pub(super) checkpoints: Checkpoints<SavedRequest>,
     /// The plugin that responded or failed.
     pub(super) plugin: Option<SmolStr>,
@@ -34,8 +35,9 @@ pub(super) struct EndpointAttempt {
     /// The agent that a plugin has chosen.
     pub(super) chosen_agent: Option<ChosenAgent>,
 
-    /// The endpoint and its listener, for logs and metrics.
+    /// The endpoint that the request is at, for logs and metrics.
     pub(super) endpoint: Option<EndpointKey>,
+    /// The listener that serves the endpoint, which may be a wildcard. It is set once the request is authorized.
     pub(super) listener: Option<EndpointKey>,
     /// The subject of the token, if that alone has admitted the request.
     pub(super) token_holder: Option<SmolStr>,
@@ -45,6 +47,7 @@ pub(super) struct EndpointAttempt {
     /// The `Set-Cookie` value for a client that had no affinity cookie.
     pub(super) affinity_cookie: Option<HeaderValue>,
 
+    /// The permit of the concurrency limits.
     pub(super) permit: Option<Permit>,
     /// The upstreams of the endpoint that have been tried.
     pub(super) upstreams: Attempts,
@@ -59,15 +62,18 @@ pub(super) struct EndpointAttempt {
 }
 
 impl EndpointAttempt {
-    /// The name of its endpoint, which is empty until the attempt has one.
+    /// The name of the attempt's endpoint, which is empty until it has one.
     pub(super) fn endpoint_name(&self) -> SmolStr {
         self.endpoint.as_ref().map(EndpointKey::to_smolstr).unwrap_or_default()
     }
 
     /// The key of the agent that has responded.
     pub(super) fn responder(&self) -> Option<u32> {
-        let local = self.upstreams.last.as_ref()?.kind().agent_key();
-        local.or_else(|| Some(agent_key(str::from_utf8(self.remote_agent.as_ref()?.as_bytes()).ok()?)))
+        if let Some(local) = self.upstreams.last.as_ref()?.kind().agent_key() {
+            return Some(local);
+        }
+        let remote_id = str::from_utf8(self.remote_agent.as_ref()?.as_bytes()).ok()?;
+        Some(agent_key(remote_id))
     }
 
     /// The headers that decide the form of the response, given those that the service gets.
@@ -75,10 +81,13 @@ impl EndpointAttempt {
         self.negotiation.as_deref().unwrap_or(for_service)
     }
 
-    /// Ends a fallback that was denied with this status, and takes over what its guards have done for good.
+    /// Ends a fallback that was denied with this status. This attempt takes over the lasting effects of the fallback's
+    /// guards, such as renewed sessions and spent rate limits.
     pub(super) fn keep_effects_of(&mut self, skipped: EndpointAttempt, status: StatusCode) {
         self.edits.keep_effects_of(&skipped.edits);
-        if let (Some(own), Some(other)) = (&mut self.policy, &skipped.policy) {
+        if let Some(own) = &mut self.policy
+            && let Some(other) = &skipped.policy
+        {
             own.keep_effects_of(other);
         }
         if let Some(exchange) = skipped.plugins {

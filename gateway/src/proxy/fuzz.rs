@@ -1,10 +1,11 @@
 //! Fuzz targets for the HTTP/1 parser: an accepted request is unambiguous, also to a second parser, and is forwarded
-//! with rebuilt framing. Run by the tests below and by `make fuzz` (tests/fuzz).
+//! with rebuilt framing. The tests below and `make fuzz` (tests/fuzz) run them.
 
 use http::{Method, header};
 use piko_wire::EndpointKey;
 use piko_wire::framing::Framing;
 use piko_wire::headers;
+use pingora_http::RequestHeader;
 
 pub use super::forward::fuzz::websocket_frames;
 use super::forward::headers::upstream_request;
@@ -30,11 +31,18 @@ pub fn client_head(input: &[u8]) {
     assert_eq!(parsed.method, Some(head.method.as_str()));
     assert_eq!(parsed.headers.len(), head.headers.len());
     let version = parsed.version.unwrap_or_default();
+
+    let Ok(parsed_head) = ParsedHead::parse(&head, false) else { return };
+    check_framing(&parsed_head, &head.method, version, parsed.headers);
+    check_forwarding(&mut head, &parsed_head);
+}
+
+/// Checks our parser's host, framing and upgrade against the minor version and the fields that httparse has found.
+fn check_framing(parsed_head: &ParsedHead, method: &Method, version: u8, fields: &[httparse::Header<'_>]) {
     let values = |name: &str| -> Vec<&[u8]> {
-        let named = parsed.headers.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
+        let named = fields.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
         named.map(|field| field.value.trim_ascii()).collect()
     };
-    let Ok(parsed_head) = ParsedHead::parse(&head, false) else { return };
     assert!(values("host").len() <= 1, "two hosts");
     let lengths = values("content-length");
     let codings = values("transfer-encoding");
@@ -55,18 +63,21 @@ pub fn client_head(input: &[u8]) {
         }
     }
     if let Some(upgrade) = &parsed_head.upgrade {
-        let (bytes, websocket) = match upgrade {
-            Upgrade::Tcp(..) => (true, false),
-            Upgrade::Service(protocols) => (false, headers::has_token(protocols, "websocket")),
-        };
-        assert!(version == 1 && (!bytes || head.method == Method::GET));
+        let is_tcp = matches!(upgrade, Upgrade::Tcp(..));
+        let is_websocket =
+            matches!(upgrade, Upgrade::Service(protocols) if headers::has_token(protocols, "websocket"));
+        assert!(version == 1 && (!is_tcp || *method == Method::GET));
         let empty = matches!(parsed_head.body, Framing::Absent | Framing::Length(0));
-        assert!(empty || !bytes && !websocket, "TCP or WebSocket upgrade with a body");
+        assert!(empty || !is_tcp && !is_websocket, "TCP or WebSocket upgrade with a body");
     }
+}
+
+/// Checks that the upstream request has the node's own framing and forwarding headers, and none of the client's.
+fn check_forwarding(head: &mut RequestHeader, parsed_head: &ParsedHead) {
     let Ok(endpoint) = "endpoint".parse::<EndpointKey>() else { return };
     let peer = Some(([192, 0, 2, 1], 1).into());
-    let client_info = ClientInfo::from_request(&mut head, peer, "http", &TrustedProxies::default());
-    let Ok(mut request) = upstream_request(&head, &parsed_head, &endpoint) else { return };
+    let client_info = ClientInfo::from_request(head, peer, "http", &TrustedProxies::default());
+    let Ok(mut request) = upstream_request(head, parsed_head, &endpoint) else { return };
     client_info.set_forwarded_headers(&mut request.headers, parsed_head.host(), None);
     let forwarded_headers = &request.headers;
     for name in [header::CONNECTION, header::TRANSFER_ENCODING, header::UPGRADE] {

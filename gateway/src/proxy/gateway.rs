@@ -45,14 +45,14 @@ pub(crate) struct Gateway {
     pub(super) access_log: AccessLog,
     pub(super) traces: Traces,
     pub(super) phase: watch::Receiver<Phase>,
-    /// It is canceled shortly before the grace period ends, to close WebSockets cleanly.
+    /// The signal to close WebSockets cleanly, which comes shortly before the grace period ends.
     pub(super) close_websockets: CancellationToken,
-    /// It is canceled when the grace period ends. Each worker has its own, since every request waits on it.
+    /// The signal that the grace period has ended. Each worker has its own token, since every request waits on it.
     pub(super) abort_requests: CancellationToken,
     pub(super) streams: Arc<StreamTracker>,
     pub(super) timeouts: Timeouts,
     pub(super) max_header_bytes: usize,
-    /// HTTP/1 connections may be reused.
+    /// Whether HTTP/1 connections may be reused.
     pub(super) keep_alive: bool,
 }
 
@@ -73,7 +73,7 @@ impl Gateway {
         }
     }
 
-    /// A client's token, which acts for `tenant`.
+    /// Describes a client's token as it acts for `tenant`, in the form that [`Gateway::while_authorized`] watches.
     pub(super) fn admitted_token<'a>(
         &self,
         claims: &'a Claims,
@@ -82,15 +82,15 @@ impl Gateway {
         AdmittedToken { claims, tenant, tenant_version: self.snapshot.guards.tenants.version(tenant) }
     }
 
-    /// Runs `work` unless the access of the token, or of a credential of the policies, is withdrawn first. A request
-    /// without a token ends with its tenant's tunnel.
+    /// Runs `work` until it ends, or until the token or a credential that the policies accepted loses its access. The
+    /// outer error is that withdrawal. A request without a token ends with its tenant's tunnel.
     pub(super) async fn while_authorized(
         &self,
         token: Option<AdmittedToken<'_>>,
-        of_policies: &[Arc<FileCredential>],
+        policy_credentials: &[Arc<FileCredential>],
         work: impl Future<Output = Result<()>>,
     ) -> Result<Result<()>, Failure> {
-        let credentials = Credentials::new(Holder::Client, token, None).with_policies(of_policies);
+        let credentials = Credentials::new(Holder::Client, token, None).with_policies(policy_credentials);
         tokio::select! {
             biased;
             withdrawal = credentials.withdrawn(&self.current, &self.revocations) => Err(match withdrawal {

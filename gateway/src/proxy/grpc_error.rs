@@ -1,7 +1,8 @@
 //! The gRPC form of an error: HTTP 200 without a body, and with the result in `grpc-status`.
 //!
 //! The node and its plugins work with the error's HTTP form, so that a gRPC call is retried and guarded like any other
-//! request. An agent's error is [restored](restore) to that form on arrival, and every error is [converted](convert) last.
+//! request. An agent's error is [restored](restore) to that form on arrival, and every error is [converted](convert)
+//! last.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, Version, header};
@@ -12,7 +13,8 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 use super::endpoint_attempt::EndpointAttempt;
 
-/// The bytes of a body that become its `grpc-message`. Encoding can triple them, and clients allow 8 KiB of metadata.
+/// The maximum number of a body's bytes that become its `grpc-message`. Encoding can triple them, and clients allow 8
+/// KiB of metadata.
 const MAX_MESSAGE: usize = 1 << 10;
 const STATUS_HEADERS: HeaderValue = HeaderValue::from_static("grpc-status, grpc-message");
 
@@ -44,10 +46,11 @@ pub(super) fn restore<B>(response: &mut Response<B>, request: &HeaderMap) {
     response.extensions_mut().insert(Restored { message: error.message, body });
 }
 
-/// Converts the head of an error if the client has sent a gRPC call. Returns whether it did, so that the body must be dropped.
+/// Converts the head of an error if the client has sent a gRPC call. Returns `true` if it did, and the caller must then
+/// drop the body.
 ///
-/// `message` is that of the node's or the agent's error. The text of `body` takes its place in any other response, and
-/// once a plugin has turned the error into another one.
+/// `message` is the message of the node's or the agent's error. Any other response uses the text of `body` instead, and
+/// so does an error that a plugin has turned into another one.
 pub(super) fn convert(
     head: &mut ResponseHeader,
     body: &[u8],

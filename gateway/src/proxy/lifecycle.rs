@@ -6,21 +6,19 @@
 //! | `request_filter` | Pingora | [`admit`] |
 //! | `proxy_upstream_filter` | Pingora | [`forward`], and [`admit`] again for each retry or fallback |
 //! | `upstream_request_filter` | [`forward`], per attempt | `Forwarded`, `X-Forwarded-*`, `headers.request` |
-//! | `response_filter` | [`forward`] | stripped prefix, `Server-Timing`, request ID, plugins, CORS, `headers.response`, affinity cookie |
+//! | `response_filter` | [`forward`] | the node's headers, plugins, CORS, `headers.response`, affinity cookie |
 //! | `fail_to_proxy` | Pingora | local error response |
 //! | `logging` | Pingora | metrics, access log, trace, the plugins' `on-complete` |
 //!
-//! Pingora's own upstream loop cannot drive a tunnel, so [`forward`] takes its place, selects the upstream and calls the
-//! middle phases. See docs/internals/request.md.
+//! [`forward`] takes the place of Pingora's upstream loop: it selects the upstream and calls the middle phases. The
+//! comment on `upstream_peer` gives the reasons, and docs/internals/request.md describes the whole path.
 
 use std::pin::pin;
 
 use async_trait::async_trait;
 use http::{StatusCode, header};
-use piko_auth::Claims;
-use piko_policy::Failure;
-use piko_policy::Stop;
 use piko_policy::head::edit_headers;
+use piko_policy::{Failure, Stop};
 use piko_tunnel::boxed::boxed;
 use piko_wire::failure::{AgentFailure, LOGIN_REQUIRED};
 use piko_wire::{Protocol, TenantId, headers};
@@ -31,7 +29,7 @@ use pingora_proxy::{FailToProxy, ProxyHttp, Session};
 use tracing::debug;
 
 use super::admission::{Admission, head};
-use super::admitted::{Admitted, Progress};
+use super::admitted::{Admitted, Progress, VerifiedToken};
 use super::context::RequestContext;
 use super::filter::{request_id, server_timing, wasm};
 use super::forward::Forward;
@@ -44,16 +42,17 @@ use crate::downstream::client::Client;
 use crate::downstream::head::connection;
 use crate::downstream::head::forwarded::{self, ClientInfo};
 
-/// Size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.
+/// The size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.
 const MAX_FORWARD_FUTURE: usize = 7 << 10;
 
 /// Decides whether a request is served, and by which endpoint. A retry or a fallback comes here again, from its
 /// checkpoint. The policy steps are listed, in order, in crates/policy/src/steps/mod.rs.
 async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
     loop {
-        // The steps and routes run, unless the endpoint, path and method are those that they have last allowed.
+        // The steps and routes are skipped if they have already allowed this endpoint, path and method.
         request.run_policy().await?;
-        // The plugins that match an endpoint on the request's way run once each, up to the next change.
+        // A plugin runs once if it matches any endpoint that the request has been at. The plugins pause whenever one of
+        // them makes a change that the policies must check.
         if request.run_plugins().await? == Progress::Done {
             // No reroute follows, so the endpoint that is authorized is the endpoint that is served.
             return Ok(request.authorize()?);
@@ -61,13 +60,14 @@ async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
     }
 }
 
-/// Completes when the whole response has been sent.
+/// Forwards an admitted request, and follows its retries and fallbacks. Completes when the whole response has been
+/// sent.
 async fn forward(
     gateway: &Gateway,
     session: &mut Session,
     ctx: &mut Box<RequestContext>,
     admitted: &mut Admitted,
-    token: Option<&(Box<Claims>, Option<TenantId>)>,
+    token: Option<&VerifiedToken>,
 ) -> Result<()> {
     let mut request = Forward::new(gateway, session, ctx, admitted)?;
     loop {
@@ -86,26 +86,24 @@ async fn forward(
             break;
         }
     }
+
     if !request.client.body_ended() {
         Box::pin(request.client.drain_body()).await;
     }
     Ok(())
 }
 
-/// Whether the present attempt can lose its access while the client's token stays valid for its own tenant.
-fn has_own_credentials(ctx: &RequestContext, token: Option<&(Box<Claims>, Option<TenantId>)>) -> bool {
-    token.is_some_and(|(claims, own)| other_tenant(ctx, claims, own.as_ref()).is_some())
+/// Whether the current attempt can lose its access while the client's token stays valid for its own tenant.
+fn has_own_credentials(ctx: &RequestContext, token: Option<&VerifiedToken>) -> bool {
+    token.is_some_and(|token| other_tenant(ctx, token).is_some())
         || ctx.current.policy.as_ref().is_some_and(|state| !state.file_credentials().is_empty())
 }
 
-/// Another of the token's tenants, to which a route or a plugin has led. It can withdraw the token's access too.
-fn other_tenant<'c>(
-    ctx: &'c RequestContext,
-    claims: &Claims,
-    own: Option<&TenantId>,
-) -> Option<&'c TenantId> {
+/// Returns the tenant to which a route or a plugin has led, if the token permits it but was verified for another one.
+/// That tenant can withdraw the token's access too.
+fn other_tenant<'c>(ctx: &'c RequestContext, token: &VerifiedToken) -> Option<&'c TenantId> {
     let tenant = ctx.current.listener.as_ref()?.tenant.as_ref()?;
-    if Some(tenant) == own || !claims.allows_tenant(Some(tenant)) {
+    if Some(tenant) == token.tenant.as_ref() || !token.claims.allows_tenant(Some(tenant)) {
         return None;
     }
     Some(tenant)
@@ -114,20 +112,17 @@ fn other_tenant<'c>(
 /// Sends an attempt that [`has_own_credentials`]. The outer error is their withdrawal, which no fallback may follow.
 async fn send_while_authorized(
     request: &mut Forward<'_>,
-    token: Option<&(Box<Claims>, Option<TenantId>)>,
+    token: Option<&VerifiedToken>,
 ) -> Result<Result<()>, Failure> {
     let gateway = request.gateway;
-    let other = token
-        .and_then(|(claims, own)| Some((claims, other_tenant(request.ctx, claims, own.as_ref())?.clone())));
-    let token = other.as_ref().map(|(claims, tenant)| gateway.admitted_token(claims, Some(tenant)));
-    let of_policies = request
-        .ctx
-        .current
-        .policy
-        .as_ref()
-        .map(|state| state.file_credentials().to_vec())
-        .unwrap_or_default();
-    gateway.while_authorized(token, &of_policies, request.send()).await
+    let tenant = token.and_then(|token| other_tenant(request.ctx, token)).cloned();
+    let token = token.zip(tenant.as_ref());
+    let token = token.map(|(token, tenant)| gateway.admitted_token(&token.claims, Some(tenant)));
+    let policy_credentials = match &request.ctx.current.policy {
+        Some(state) => state.file_credentials().to_vec(),
+        None => Vec::new(),
+    };
+    gateway.while_authorized(token, &policy_credentials, request.send()).await
 }
 
 #[async_trait]
@@ -139,6 +134,7 @@ impl ProxyHttp for Gateway {
         Box::new(RequestContext::new(self.snapshot.guards.tenants.generation))
     }
 
+    /// Identifies the client, gives the request its ID and its span, and parses the head.
     async fn early_request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<()> {
         ctx.in_flight = Some(self.metrics.proxy.enter());
         let peer = forwarded::client(session);
@@ -146,6 +142,7 @@ impl ProxyHttp for Gateway {
         ctx.client_info =
             ClientInfo::from_request(session.req_header_mut(), peer, scheme, &self.snapshot.trusted_proxies);
         head::prepare_connection(self, session, ctx)?;
+
         // From here on, `Connection` cannot nominate a header that this node adds.
         head::strip_connection_options(session.req_header_mut())?;
         request_id::assign(self.config().request_id, session.req_header_mut())?;
@@ -153,14 +150,17 @@ impl ProxyHttp for Gateway {
         head::parse_head(self, session, ctx).map_err(Failure::into_error)
     }
 
+    /// Runs admission, including the plugins. Returns `true` if a policy or a plugin has responded.
     async fn request_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
         let client = Client::of(&session.downstream_session)?;
         let mut has_left = false;
-        // The head and the token give the tenant and the endpoint.
+
         let mut request = Admission::identify(self, session, ctx).await.map_err(Failure::into_error)?;
-        // Admission can wait out an outage of its auth service. It is not canceled, so that a failed login still counts.
+        // Admission can wait out an outage of its auth service. It is not canceled when the client leaves, so that a
+        // failed login still counts.
         let admitted = client.watch_during(pin!(admit(&mut request)), &mut has_left).await;
         request.finish();
+
         match admitted {
             Ok(_) if has_left => return Err(Failure::ClientClosed.into_error()),
             Ok(admitted) => ctx.admitted = Some(admitted),
@@ -172,24 +172,27 @@ impl ProxyHttp for Gateway {
         Ok(ctx.admitted.is_none())
     }
 
-    /// Returns false because the response has been sent, so Pingora skips its own upstream loop.
+    /// Forwards the request and relays the response. Returns `false`, so that Pingora skips its own upstream loop.
     async fn proxy_upstream_filter(&self, session: &mut Session, ctx: &mut Self::CTX) -> Result<bool> {
         let mut admitted = ctx.admitted.take().ok_or_else(|| Failure::Internal.into_error())?;
         ctx.connection = connection::observe_request(session.req_header());
         let token = admitted.token.take();
         let is_udp_flow = ctx.head.is_udp_flow();
+
         let forwarding = boxed(|| forward(self, session, ctx, &mut admitted, token.as_ref()));
         debug_assert!(size_of_val(&*forwarding) <= MAX_FORWARD_FUTURE, "{}", size_of_val(&*forwarding));
         let forwarding = async {
-            // A flow has no end to wait for.
+            // Shutdown waits for tracked streams, but a UDP flow has no end to wait for.
             if is_udp_flow {
                 return forwarding.await;
             }
             self.streams.track(forwarding).await.unwrap_or_else(|| Err(Failure::Draining.into_error()))
         };
+
         match &token {
-            Some((claims, tenant)) => boxed(|| {
-                self.while_authorized(Some(self.admitted_token(claims, tenant.as_ref())), &[], forwarding)
+            Some(token) => boxed(|| {
+                let token = self.admitted_token(&token.claims, token.tenant.as_ref());
+                self.while_authorized(Some(token), &[], forwarding)
             })
             .await
             .map_err(Failure::into_error)??,
@@ -198,11 +201,19 @@ impl ProxyHttp for Gateway {
         Ok(false)
     }
 
-    /// Pingora asks for a peer only in its own upstream loop.
+    /// Pingora never calls this, because `proxy_upstream_filter` has already forwarded the request.
+    ///
+    /// A peer with its own transport could lead to a tunnel, but Pingora's upstream loop would drop request trailers.
+    /// The supported transports would also lose response trailers, which gRPC needs, or upgrades and informational
+    /// responses. A custom connector keeps those, but its API is unsupported, it stops relaying the response while an
+    /// upload is blocked, and it took more CPU time per request when we measured it.
+    ///
+    /// See "Why Piko forwards requests itself" in docs/internals/request.md.
     async fn upstream_peer(&self, _: &mut Session, _: &mut Self::CTX) -> Result<Box<HttpPeer>> {
         Err(Failure::Internal.into_error())
     }
 
+    /// Adds the forwarding headers and the policies' edits to the request that one upstream gets.
     async fn upstream_request_filter(
         &self,
         _: &mut Session,
@@ -222,6 +233,7 @@ impl ProxyHttp for Gateway {
         Ok(())
     }
 
+    /// Edits the head of an upstream's response, and runs the plugins' response hooks.
     async fn response_filter(
         &self,
         session: &mut Session,
@@ -245,6 +257,7 @@ impl ProxyHttp for Gateway {
         if let Some(state) = &ctx.current.policy {
             state.edit_response(&request.headers, response)?;
         }
+
         // The cookie comes last, so that nothing can remove it.
         if let Some(cookie) = ctx.current.affinity_cookie.take() {
             response.append_header(header::SET_COOKIE, cookie)?;
@@ -252,32 +265,37 @@ impl ProxyHttp for Gateway {
         Ok(())
     }
 
+    /// Sends the node's error response, or aborts a response that has already started.
     async fn fail_to_proxy(&self, session: &mut Session, error: &Error, ctx: &mut Self::CTX) -> FailToProxy {
         let failure = Failure::of(error);
         debug!(error = %error, endpoint = ctx.current.endpoint.as_ref().map(tracing::field::display), "request failed");
-        let aborted = FailToProxy { error_code: 0, can_reuse_downstream: false };
         ctx.failure = Some(failure);
         let reply = failure.reply();
         self.metrics.proxy.errors.with_label_values(&[reply.code]).inc();
+
+        let aborted = FailToProxy { error_code: 0, can_reuse_downstream: false };
         if response_head(session).is_some() {
             // A response that has started can only be aborted.
-            match (failure, Client::of(&session.downstream_session)) {
-                (Failure::Draining | Failure::Denied(_) | Failure::AccessDenied, Ok(client)) => {
-                    client.cancel()
-                }
-                (_, Ok(client)) => client.abort_response().await,
-                (_, Err(_)) => session.downstream_session.shutdown().await,
+            match Client::of(&session.downstream_session) {
+                Ok(client) => match failure {
+                    Failure::Draining | Failure::Denied(_) | Failure::AccessDenied => client.cancel(),
+                    _ => client.abort_response().await,
+                },
+                Err(_) => session.downstream_session.shutdown().await,
             }
             return aborted;
         }
         if failure.is_client_error() {
             return aborted;
         }
+
         if failure.ends_connection()
             && let Ok(client) = Client::of(&session.downstream_session)
         {
             client.set_keep_alive(false);
         }
+
+        // If plugins were offered a retry of this error, their `on-local-response` has already edited the response.
         let edited = ctx.reroutes.as_mut().and_then(|reroutes| reroutes.last_response.reply.take());
         let Ok(response) = edited.map_or_else(|| reply::for_failure(self, failure, session, ctx), Ok) else {
             return aborted;
@@ -292,24 +310,37 @@ impl ProxyHttp for Gateway {
         true // The access log has the error code.
     }
 
+    /// Records the finished request, and releases what it holds.
     async fn logging(&self, session: &mut Session, _: Option<&Error>, ctx: &mut Self::CTX) {
         let status = response_head(session).map_or(0, |head| grpc_error::logged_status(head).as_u16());
         let elapsed = ctx.started.elapsed();
         let received = session.body_bytes_read();
         let sent = session.body_bytes_sent();
         self.metrics.proxy.observe(&session.req_header().method, status, elapsed, ctx.request_size, sent);
+
         let code = match ctx.failure {
             Some(failure) => Some(failure.reply().code),
-            None => agent_error_code(session)
-                .inspect(|code| self.metrics.proxy.errors.with_label_values(&[code]).inc()),
+            None => agent_error_code(session),
         };
-        let known = || self.metrics.endpoints.enter_known(ctx.current.listener.as_ref()?);
-        if let Some(endpoint) = ctx.current.endpoint_metrics.take().or_else(known) {
+        // `fail_to_proxy` has counted the node's own errors.
+        if ctx.failure.is_none()
+            && let Some(code) = code
+        {
+            self.metrics.proxy.errors.with_label_values(&[code]).inc();
+        }
+        let mut endpoint_metrics = ctx.current.endpoint_metrics.take();
+        if endpoint_metrics.is_none()
+            && let Some(listener) = &ctx.current.listener
+        {
+            endpoint_metrics = self.metrics.endpoints.enter_known(listener);
+        }
+        if let Some(endpoint) = endpoint_metrics {
             if let Some(code) = code {
                 endpoint.record_error(code);
             }
             endpoint.done(status, elapsed, received, sent);
         }
+
         if let Some(plugins) = &mut ctx.current.plugins {
             plugins.collect_state();
         }
@@ -317,6 +348,7 @@ impl ProxyHttp for Gateway {
         access_log::log(&self.access_log, session, ctx, status, code, elapsed);
         trace::finish(session, ctx, status, code);
         wasm::complete(session, ctx, response_head(session), code);
+
         ctx.current.permit = None;
         ctx.in_flight = None;
     }
@@ -331,6 +363,9 @@ fn response_head(session: &Session) -> Option<&ResponseHeader> {
 /// The error code of a response that the agent generated in place of its service.
 fn agent_error_code(session: &Session) -> Option<&'static str> {
     let code = response_head(session)?.headers.get(headers::ERROR)?;
-    let login = (code == LOGIN_REQUIRED.code).then_some(LOGIN_REQUIRED.code);
-    AgentFailure::of(code.as_bytes()).map(|failure| failure.row().code).or(login)
+    match AgentFailure::of(code.as_bytes()) {
+        Some(failure) => Some(failure.row().code),
+        None if code == LOGIN_REQUIRED.code => Some(LOGIN_REQUIRED.code),
+        None => None,
+    }
 }

@@ -16,7 +16,7 @@ pub(crate) struct LocalReply {
     pub(super) body: Bytes,
     /// The message of the node's own error, for a gRPC client.
     pub(super) message: Option<&'static str>,
-    /// `on-local-response` has run.
+    /// Whether `on-local-response` has already run for this response.
     pub(super) has_passed_plugins: bool,
 }
 
@@ -25,7 +25,7 @@ impl LocalReply {
         LocalReply { head, body, message: None, has_passed_plugins: false }
     }
 
-    /// Frames a response from a plugin or policy.
+    /// Wraps a response from a plugin or a policy, and gives it the body and length that its status allows.
     pub(super) fn framed(response: Response<Bytes>) -> Result<LocalReply> {
         let (head, body) = response.into_parts();
         let mut head = ResponseHeader::from(head);

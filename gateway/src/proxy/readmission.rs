@@ -24,13 +24,14 @@ use super::forward::request_body::RequestBody;
 use super::forward::{Forward, Held};
 use super::local_reply::LocalReply;
 use super::reply;
-use super::reroutes::Reroutes;
 use super::reroutes::checkpoint::SavedRequest;
+use super::reroutes::{PasswordCheck, Reroutes};
 use crate::downstream::head::parse::ParsedHead;
 
-/// The admission loop.
+/// The admission loop. The lifecycle passes it in, because it is defined there among the phases.
 pub(super) type Admit = for<'a, 'r> fn(&'a mut Admission<'r>) -> BoxFuture<'a, Result<Admitted, Stop>>;
 
+/// The result of a reroute that has not ended in an error.
 pub(super) enum Rerouted {
     /// Another attempt has been admitted.
     Admitted,
@@ -43,6 +44,14 @@ struct Inactive {
     request: RequestHeader,
     head: ParsedHead,
     attempt: EndpointAttempt,
+}
+
+/// The reason for another attempt, which decides where it starts and whether it has a body.
+enum Reason {
+    /// The attempt goes to this fallback, with the body.
+    Fallback(ResolvedEndpoint),
+    /// The attempt starts at its checkpoint's endpoint.
+    Retry { with_body: bool },
 }
 
 /// A retry or a fallback that is ready for admission.
@@ -61,13 +70,16 @@ impl Forward<'_> {
             self.reroutes().note_response(response.status(), response.headers());
         }
         self.note_password(failure);
+
         if let Some(held) = held {
+            // An upstream has responded with an error, which the client gets unless a fallback is admitted.
             if let Ok(true) = self.fall_back(held.response.status(), admit).await {
                 return Ok(Rerouted::Admitted);
             }
             let Err(relayed) = self.relay(held).await else { return Ok(Rerouted::Responded) };
             error = relayed;
         } else if failure.is_upstream_failure() && self.ctx.current.first_byte.is_none() {
+            // No upstream has responded, so the client would get the node's own error.
             if self.fall_back(failure.reply().status, admit).await.map_err(Failure::into_error)? {
                 return Ok(Rerouted::Admitted);
             }
@@ -76,8 +88,10 @@ impl Forward<'_> {
             && self.ctx.current.checkpoints.is_fallback()
             && let Ok(true) = self.fall_back(failure.reply().status, admit).await
         {
+            // A fallback that its listener denies is skipped, like one that admission denies.
             return Ok(Rerouted::Admitted);
         }
+
         if self.has_client_left {
             return Err(Failure::ClientClosed.into_error());
         }
@@ -96,12 +110,14 @@ impl Forward<'_> {
         self.ctx.reroutes.get_or_insert_default()
     }
 
-    /// Records that the client's password was for the listener of the attempt that has ended, if so. One that was denied
-    /// may be for the services.
+    /// Records that the client's password belongs to the listener of the attempt that has ended, if that listener
+    /// checks one. A password that the listener denied may be meant for the services.
     fn note_password(&mut self, failure: Failure) {
-        let by_response = self.reroutes().last_response.has_password.take();
-        let is_checked =
-            by_response.unwrap_or_else(|| self.gateway.router.checks_password(&self.admitted.route));
+        let is_checked = match std::mem::take(&mut self.reroutes().last_response.password) {
+            PasswordCheck::Accepted => true,
+            PasswordCheck::Denied => false,
+            PasswordCheck::Unknown => self.gateway.router.checks_password(&self.admitted.route),
+        };
         if is_checked && !ListenerGuard::FAILURES.contains(&failure) {
             self.ctx.current.edits.claim_password(PasswordOwner::Listener);
         }
@@ -118,8 +134,10 @@ impl Forward<'_> {
         Ok(())
     }
 
-    /// Admits the request at the first fallback that will have it. Fails only if none will, and one of them finds the
-    /// body too large, which the client can change.
+    /// Admits the request at the first fallback that accepts it, and returns whether there was one.
+    ///
+    /// # Errors
+    /// If none accepts it and one of them found the body too large, which the client can change.
     async fn fall_back(&mut self, status: StatusCode, admit: Admit) -> Result<bool, Failure> {
         let mut result = Ok(false);
         while let Some((name, restart)) = self.take_fallback() {
@@ -147,7 +165,7 @@ impl Forward<'_> {
         current.checkpoints.retry(current.plugins.as_mut()?, &current.edits, &tried)
     }
 
-    /// Returns to the failed attempt if the fallback is not admitted.
+    /// Admits the request at the fallback `name`. If that denies it, the failed attempt becomes the current one again.
     async fn try_fallback(
         &mut self,
         name: &str,
@@ -156,7 +174,7 @@ impl Forward<'_> {
         admit: Admit,
     ) -> Result<(), Stop> {
         let destination = wasm::request::find(self.gateway, name, self.ctx)?;
-        let next = self.prepare(restart, Some(destination), true)?;
+        let next = self.prepare(restart, Reason::Fallback(destination))?;
         let failed = self.switch_to(next.start);
         match self.readmit(next.pending, admit).await {
             Ok(admitted) => {
@@ -172,14 +190,15 @@ impl Forward<'_> {
         }
     }
 
-    /// A denial of the new attempt ends the request.
+    /// Admits the request again for a plugin's retry. Unlike a fallback's denial, a denial of this attempt ends the
+    /// request.
     async fn retry(
         &mut self,
         retry: Retry,
         restart: Restart<SavedRequest>,
         admit: Admit,
     ) -> Result<(), Stop> {
-        let next = self.prepare(restart, None, retry.with_body)?;
+        let next = self.prepare(restart, Reason::Retry { with_body: retry.with_body })?;
         let failed = self.switch_to(next.start);
         self.abandon(failed.attempt, retry.status, &next.checkpoint);
         let admitted = self.readmit(next.pending, admit).await?;
@@ -187,25 +206,22 @@ impl Forward<'_> {
         Ok(())
     }
 
-    /// Builds the attempt that follows the current one, and takes the body back for it. A retry has no `fallback`, and
-    /// starts at its checkpoint's endpoint.
+    /// Builds the attempt that follows the current one, and takes the body back for it.
     ///
     /// # Errors
-    /// If it needs the body, and a part of that is gone, or if the deadline of a gRPC call has passed.
-    fn prepare(
-        &mut self,
-        restart: Restart<SavedRequest>,
-        fallback: Option<ResolvedEndpoint>,
-        with_body: bool,
-    ) -> Result<Next, Failure> {
+    /// If the attempt needs the body and a part of that is gone, or if the deadline of a gRPC call has passed.
+    fn prepare(&mut self, restart: Restart<SavedRequest>, reason: Reason) -> Result<Next, Failure> {
         let Restart { mut exchange, mut edits, checkpoints, saved: checkpoint, .. } = restart;
         let saved = &checkpoint.request;
         if grpc::time_left(&saved.request.headers, self.ctx.started.elapsed()) == Some(Duration::ZERO) {
             return Err(Failure::Timeout);
         }
+
         let mut policy = saved.policy.clone();
         let cookies = self.reroutes().last_response.cookies.clone();
-        if let (Some(state), Some(abandoned)) = (&mut policy, &self.ctx.current.policy) {
+        if let Some(state) = &mut policy
+            && let Some(abandoned) = &self.ctx.current.policy
+        {
             state.follow_attempt(abandoned, &mut edits);
             state.keep_cookies(cookies);
         }
@@ -214,7 +230,8 @@ impl Forward<'_> {
         let present = self.body.rewind();
         let read = self.client.read_position();
         let bodies = &self.reroutes().bodies;
-        let body = if with_body {
+        let needs_body = matches!(reason, Reason::Fallback(_) | Reason::Retry { with_body: true });
+        let body = if needs_body {
             bodies.restore(&saved.body, present, read).ok_or(Failure::BodyTooLarge)?
         } else {
             bodies.preserve(present.as_deref(), read);
@@ -229,7 +246,7 @@ impl Forward<'_> {
 
         let destination = saved.destination.clone();
         let mut pending = Pending { client: saved.client.clone(), destination, body: Some(body) };
-        if let Some(fallback) = fallback {
+        if let Reason::Fallback(fallback) = reason {
             wasm::request::move_to(fallback, &mut exchange, policy.as_deref_mut(), &mut edits, &mut pending);
         }
         let plugins = Some(Box::new(exchange));
@@ -247,6 +264,7 @@ impl Forward<'_> {
         }
     }
 
+    /// Runs admission for the current attempt, which has been restored from a checkpoint.
     async fn readmit(&mut self, pending: Pending, admit: Admit) -> Result<Admitted, Stop> {
         let mut request = Admission::resume(self.gateway, self.session, self.ctx, pending);
         let admitted = self.client.watch_during(pin!(admit(&mut request)), &mut self.has_client_left).await;
@@ -267,9 +285,12 @@ impl Forward<'_> {
         checkpoint: &SavedAttempt<SavedRequest>,
     ) {
         self.reroutes().note_attempt(&failed.endpoint_name(), status, failed.upstreams.count);
-        if let (Some(abandoned), Some(next)) = (failed.plugins, &mut self.ctx.current.plugins) {
+        if let Some(abandoned) = failed.plugins
+            && let Some(next) = &mut self.ctx.current.plugins
+        {
             checkpoint.hand_over(*abandoned, status, next);
         }
+
         let metrics = &self.gateway.metrics;
         metrics.proxy.retries.inc();
         let known = || metrics.endpoints.enter_known(&self.admitted.route.endpoint);

@@ -28,7 +28,7 @@ impl BorrowedHeaders {
         BorrowedHeaders(Arc::new(headers))
     }
 
-    /// The headers from which the views of request hooks start.
+    /// Returns the headers from which the views of request hooks start, which lack the login cookies.
     pub(super) fn for_hooks(&self, gateway: &Gateway) -> Arc<HeaderMap> {
         if gateway.snapshot.policies.has_logins() && self.0.contains_key(COOKIE) {
             return Arc::new(without_login_cookies(gateway, &self.0));
@@ -36,7 +36,7 @@ impl BorrowedHeaders {
         self.0.clone()
     }
 
-    /// Copies the headers only if a later hook or a failed call still holds them.
+    /// Returns the headers to the session. They are copied only if a later hook or a failed call still holds them.
     pub(super) fn put_back(self, session: &mut Session) {
         edit_headers(session.req_header_mut(), |headers| *headers = Arc::unwrap_or_clone(self.0));
     }
@@ -56,6 +56,7 @@ pub(super) fn apply_edits(gateway: &Gateway, session: &mut Session, ctx: &mut Re
             headers.insert(TE, HeaderValue::from_static("trailers"));
         }
     });
+
     // With edits by plugins alone, the service's view is the one that the last request hook has left.
     let has_other_authors =
         ctx.current.policy.is_some() || ctx.reroutes.is_some() || ctx.current.token_holder.is_some();
@@ -78,7 +79,8 @@ fn negotiation_headers(client: &HeaderMap) -> HeaderMap {
     kept
 }
 
-/// Login cookies are for the node. Another node may still need them for a listener's policy, so the session keeps them.
+/// Copies the headers for plugins, which must not see login cookies. The session keeps those, because another node may
+/// still need them for a listener's policy.
 fn without_login_cookies(gateway: &Gateway, headers: &HeaderMap) -> HeaderMap {
     let mut headers = headers.clone();
     if gateway.snapshot.policies.has_logins() {

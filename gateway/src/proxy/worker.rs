@@ -28,7 +28,7 @@ use crate::runtime::recheck::Holder;
 use crate::snapshot::{Current, Snapshot};
 use crate::withdrawal::Credentials;
 
-/// Components that survive a reload.
+/// The node's components that requests use and that survive a reload.
 #[derive(Clone)]
 pub(crate) struct Parts {
     pub(crate) snapshot: Current,
@@ -37,13 +37,14 @@ pub(crate) struct Parts {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) traces: Traces,
     pub(crate) phase: watch::Receiver<Phase>,
-    /// Closes WebSockets, with a close frame where possible.
+    /// The signal to close WebSockets, with a close frame where possible.
     pub(crate) close_websockets: CancellationToken,
-    /// Aborts all remaining requests.
+    /// The signal to abort all remaining requests.
     pub(crate) abort_requests: CancellationToken,
     pub(crate) streams: Arc<StreamTracker>,
 }
 
+/// A worker's proxy, which is rebuilt on its first use after each reload.
 pub(crate) struct WorkerProxy {
     parts: Parts,
     derived: ArcSwap<Serving>,
@@ -53,9 +54,9 @@ pub(crate) struct WorkerProxy {
 pub(crate) struct Serving {
     pub(crate) snapshot: Arc<Snapshot>,
     pub(crate) proxy: Arc<HttpProxy<Gateway>>,
-    /// Maximum size of the request headers, in bytes.
+    /// The maximum size of the request headers, in bytes.
     pub(crate) max_header_bytes: usize,
-    /// Limits for newly accepted connections.
+    /// The limits for newly accepted connections.
     pub(crate) connections: ConnLimits,
 }
 
@@ -64,7 +65,7 @@ impl WorkerProxy {
         WorkerProxy { derived: ArcSwap::from_pointee(Serving::new(&parts)), parts }
     }
 
-    /// The proxy for the node's current snapshot.
+    /// Returns the proxy for the node's current snapshot, and builds it if the snapshot has changed.
     pub(crate) fn load(&self) -> Guard<Arc<Serving>> {
         let derived = self.derived.load();
         if Arc::ptr_eq(&derived.snapshot, &self.parts.snapshot.load()) {
@@ -114,6 +115,7 @@ impl Serving {
         let idle = http.idle_timeout.limit();
         let write = http.write_timeout.limit();
         let max_header_bytes = http.header_limit();
+
         let gateway = Gateway {
             router: parts.router.clone(),
             metrics: parts.metrics.clone(),
@@ -130,11 +132,13 @@ impl Serving {
             max_header_bytes,
             keep_alive: idle.is_some(),
         };
+
         let mut proxy = HttpProxy::new(gateway, Arc::new(ServerConf::default()));
         // Otherwise Pingora rejects CONNECT itself, with no error code, access log line or metrics.
         let mut options = HttpServerOptions::default();
         options.allow_connect_method_proxying = true;
         proxy.server_options = Some(options);
+
         let connections = ConnLimits {
             first_byte: None,
             // The header timeout, if set, also covers the TLS handshake.

@@ -16,8 +16,8 @@ use crate::proxy::aliases;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 
-/// Most headers in one request. Each costs about 300 bytes of memory but as little as one byte of HPACK, so thousands per
-/// request could exhaust the node. Browsers send up to about 200, nearly all of them cookies.
+/// The maximum number of headers in one request. Each costs about 300 bytes of memory but as little as one byte of
+/// HPACK, so thousands per request could exhaust the node. Browsers send up to about 200, nearly all of them cookies.
 const MAX_HEADERS: usize = 500;
 
 /// Decides whether the connection is kept alive, and fails a request whose head the codec refused.
@@ -77,7 +77,8 @@ pub(crate) fn parse_head(
     Ok(())
 }
 
-/// Removes identity headers, aliases of the node's own and the destination, and applies the policy for underscores.
+/// Removes the headers that a client must not set: identity headers, aliases of the node's own headers, and the
+/// destination. It also applies the policy for underscores.
 fn remove_spoofed(head: &mut RequestHeader, policy: UnderscoreHeaders) -> Result<(), Failure> {
     let underscored = |name: &HeaderName| aliases::is_refused_underscore(name, policy);
     let spoofed = |name: &&HeaderName| {

@@ -1,32 +1,32 @@
 //! The operations of admission. [`super::lifecycle`] has their order.
+//!
+//! [`head`] checks the request head first. [`identify`] then finds the tenant, the endpoint and the token, and [`page`]
+//! restricts a request that another endpoint's page has caused. The methods of [`Admission`] here run the policies and
+//! the plugins, and authorize the result. [`endpoints`] lets the policies query the cluster.
 
 mod endpoints;
 pub(super) mod head;
+mod identify;
 mod page;
 
 use http::Method;
 use piko_body::BodyStream;
-use piko_policy::head::edit_headers;
-use piko_policy::{
-    AsSent, Evaluation, Failure, PolicyRequest, RequestHead, ResolvedEndpoint, Selector, Stop, authorize,
-    name_token_holder, resolve,
-};
+use piko_policy::{Evaluation, Failure, PolicyRequest, ResolvedEndpoint, Stop, authorize, name_token_holder};
 use piko_tunnel::boxed::boxed;
 use piko_wire::framing::Framing;
 use piko_wire::header_log::{Author, Edit, Recipient};
-use piko_wire::{Protocol, RouteId, grpc};
+use piko_wire::{EndpointKey, RouteId, grpc};
 use pingora_proxy::Session;
 use smol_str::ToSmolStr as _;
 
-use super::admitted::{Admitted, Identified, Pending, Progress};
+use super::admitted::{Admitted, Identified, Pending, Progress, VerifiedToken};
 use super::context::RequestContext;
 use super::filter::wasm::authenticate::Authenticators;
 use super::filter::{affinity, wasm};
 use super::gateway::Gateway;
-use super::{agent_token, views};
+use super::views;
 use crate::config::ResponseTimeouts;
 use crate::downstream::exchange;
-use crate::downstream::raw::PublicEndpoint;
 use crate::route::preference::AgentPreference;
 
 /// One request on its way to [`Admitted`].
@@ -35,105 +35,13 @@ pub(super) struct Admission<'a> {
     session: &'a mut Session,
     ctx: &'a mut RequestContext,
     pending: Pending,
-    /// The policies have seen the request as the client sent it.
+    /// Whether the policies have seen the request as the client sent it.
     is_started: bool,
+    /// Whether a chain of plugins has handled the request.
     has_plugins: bool,
 }
 
 impl<'a> Admission<'a> {
-    /// Resolves the tenant and endpoint, and verifies the token. That is then removed, since a plugin or service could
-    /// reuse it on this port.
-    pub(super) async fn identify(
-        gateway: &'a Gateway,
-        session: &'a mut Session,
-        ctx: &'a mut RequestContext,
-    ) -> Result<Admission<'a>, Failure> {
-        let head = session.req_header();
-        let snapshot = &gateway.snapshot;
-        let is_tcp = ctx.head.protocol() == Protocol::Tcp;
-        let public = if is_tcp { head.extensions.get::<PublicEndpoint>() } else { None };
-        let selector = match public {
-            Some(public) => Selector::Public(&public.endpoint),
-            None => ctx.head.selector(head),
-        };
-        let request = RequestHead { host: ctx.head.host(), headers: &head.headers, selector };
-        let (resolution, claim) = {
-            let hosts = snapshot.reservations.load();
-            let resolution = resolve(&snapshot.policies.domains, &**hosts, request);
-            if resolution.is_for_tls_host(&**hosts) && exchange::tls_of(head).is_some() {
-                return Err(Failure::Misdirected);
-            }
-            let claim = match public.and_then(|public| public.port) {
-                Some(port) => hosts.claimed_port(port),
-                None => request.host.and_then(|host| hosts.claimed_host(host)),
-            };
-            (resolution, claim.map(Box::new))
-        };
-        let admitted = match resolution.exempt() {
-            Some(exempt) => Ok(exempt),
-            None => snapshot.guards.clients.admit(&head.headers, resolution.tenant.as_ref()).await,
-        };
-        let admitted = snapshot.policies.restrict(selector, admitted);
-        // The share is taken before policies and plugins, which may keep the connection waiting.
-        let tenant = admitted.as_ref().map_or(&resolution.tenant, |admitted| &admitted.tenant);
-        if let Some(tenant) = gateway.router.tenancy.share_of(tenant)
-            && let Some(connection) = exchange::share_of(head)
-        {
-            let share = connection.acquire(&gateway.router.tenancy.proxy_port, tenant, head.version);
-            ctx.port_share = Some(share.ok_or(Failure::TooManyConnections)?);
-        }
-        let bound = resolution.bind(admitted, snapshot.policies.has_policies(), &*gateway.router);
-        if bound.is_err() && snapshot.plugins.current().is_some() {
-            ctx.current.requested =
-                resolution.requested(&*gateway.router).map(|endpoint| endpoint.to_smolstr());
-        }
-        let (token, destination) = bound?;
-        let mut bearer = None;
-        if token.admitted.claims.is_some() && snapshot.plugins.reads_token() {
-            bearer = piko_auth::bearer_token(&head.headers).map(|text| Box::new(text.to_owned().into()));
-        }
-        let is_secure = ctx.client_info.is_secure(&head.headers);
-        let foreign_page =
-            destination.as_ref().and_then(|to| page::find_foreign(gateway, &resolution, to, is_secure));
-        let port = resolution.port;
-        if let Some(foreign_page) = foreign_page {
-            page::restrict(foreign_page, gateway, session, ctx)?;
-        }
-        let head = session.req_header();
-        let as_sent = AsSent::new(
-            ctx.client_info.address.clone(),
-            is_secure,
-            snapshot.policies.has_logins().then_some(head),
-        );
-        if let Some(name) = &token.admitted.consumed_header {
-            session.req_header_mut().remove_header(name);
-        }
-        let head = session.req_header();
-        if agent_token::is_handshake(head) {
-            let tenant = destination.as_ref().and_then(|destination| destination.endpoint.tenant.as_ref());
-            if boxed(|| agent_token::is_present(snapshot, head, tenant)).await {
-                ctx.has_agent_token = true;
-                return Err(Failure::MissingEndpoint);
-            }
-        }
-        let requested = || destination.as_ref().map(|destination| destination.endpoint.clone());
-        let mut port_owner = None;
-        if let Some(port) = port {
-            port_owner = requested();
-            ctx.head.destination = Some(Box::new(port));
-        }
-        if let Some(addr) = &ctx.head.destination {
-            edit_headers(session.req_header_mut(), |headers| addr.write(headers));
-        }
-        let dialed = if is_tcp { requested() } else { None };
-        let pending = Pending {
-            client: Identified { token, bearer, as_sent, dialed, port_owner, claim },
-            destination,
-            body: None,
-        };
-        Ok(Admission { gateway, session, ctx, pending, is_started: false, has_plugins: false })
-    }
-
     /// Continues with a request that has been restored to a checkpoint.
     pub(super) fn resume(
         gateway: &'a Gateway,
@@ -158,14 +66,20 @@ impl<'a> Admission<'a> {
 
     /// Runs the policy steps and follows the routes.
     pub(super) async fn run_policy(&mut self) -> Result<(), Stop> {
-        if self.gateway.snapshot.policies.has_policies() { boxed(|| self.evaluate()).await } else { Ok(()) }
+        if !self.gateway.snapshot.policies.has_policies() {
+            return Ok(());
+        }
+        boxed(|| self.evaluate()).await
     }
 
     /// Runs the next plugins' request hooks.
     pub(super) async fn run_plugins(&mut self) -> Result<Progress, Stop> {
-        let start = || self.gateway.snapshot.plugins.current().map(|chain| chain.start());
-        let Some(exchange) = self.ctx.current.plugins.take().map(|exchange| *exchange).or_else(start) else {
-            return Ok(Progress::Done);
+        let exchange = match self.ctx.current.plugins.take() {
+            Some(exchange) => *exchange,
+            None => match self.gateway.snapshot.plugins.current() {
+                Some(chain) => chain.start(),
+                None => return Ok(Progress::Done),
+            },
         };
         self.has_plugins = true;
         boxed(|| wasm::request::run(self.gateway, exchange, self.session, self.ctx, &mut self.pending)).await
@@ -189,6 +103,11 @@ impl<'a> Admission<'a> {
         if self.ctx.current.checkpoints.follows_attempt() {
             self.prepare_later_attempt(&destination)?;
         }
+        Ok(self.prepare_forwarding(destination))
+    }
+
+    /// Gathers what forwarding needs to send an authorized request to `destination`.
+    fn prepare_forwarding(&mut self, destination: ResolvedEndpoint) -> Admitted {
         let Admission { gateway, session, ctx, pending: Pending { client, body, .. }, .. } = self;
         if client.port_owner.as_ref() != Some(&destination.endpoint) {
             ctx.head.forget_port();
@@ -204,6 +123,7 @@ impl<'a> Admission<'a> {
         if ctx.reroutes.is_some() {
             password = ctx.current.edits.password_for_listener(&session.req_header().headers).cloned();
         }
+
         let policies = &gateway.snapshot.policies;
         let listener = destination.listener();
         let policy = policies.policy(&destination.endpoint);
@@ -217,30 +137,19 @@ impl<'a> Admission<'a> {
         };
         ctx.current.endpoint = Some(destination.endpoint);
         ctx.current.listener = Some(listener.clone());
-        let claim = client.claim.as_deref().filter(|(holder, _)| *holder == listener);
-        if ctx.current.chosen_agent.is_some() || ctx.reroutes.is_some() || claim.is_some() {
-            let claim = claim.map(|(_, claim)| claim.clone());
-            let avoided =
-                ctx.reroutes.as_ref().map(|reroutes| reroutes.tried_agents(&listener)).unwrap_or_default();
-            ctx.current.upstreams.preference =
-                AgentPreference { chosen: ctx.current.chosen_agent, avoided, claim }.into_option();
-        }
-        // An empty body that was only read must not gain a length.
-        body.take_if(|body| matches!(ctx.head.body, Framing::Absent) && !body.is_transformed());
-        if let Some(body) = body {
-            let declared = if let Framing::Length(length) = ctx.head.body { Some(length) } else { None };
-            ctx.head.body = body.length(declared).map_or(Framing::Open, Framing::Length);
-        }
+        set_agent_preference(client, &listener, ctx);
+        reframe_body(body, &mut ctx.head.body);
+
         let token = &mut client.token.admitted;
-        Ok(Admitted {
+        Admitted {
             route: RouteId::new(listener, ctx.head.protocol()),
             timeouts: ResponseTimeouts::new(gateway.config().timeout, policy.timeout(), ctx.head.protocol()),
             in_flight,
             body: body.take(),
             as_sent: std::mem::take(&mut client.as_sent),
             password,
-            token: token.claims.take().map(|claims| (claims, token.tenant.take())),
-        })
+            token: token.claims.take().map(|claims| VerifiedToken { claims, tenant: token.tenant.take() }),
+        }
     }
 
     /// Applies the rules that only a retry or a fallback has.
@@ -268,6 +177,7 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
+    /// Evaluates the policies from the start, or from the endpoint at which the plugins have left the request.
     async fn evaluate(&mut self) -> Result<(), Stop> {
         // An auth service must not see another endpoint's credentials either.
         if let Some(exchange) = &mut self.ctx.current.plugins {
@@ -288,6 +198,7 @@ impl<'a> Admission<'a> {
             endpoints: self.gateway,
             head: self.session.req_header_mut(),
         };
+
         // The access log names the endpoint even if the request is denied.
         ctx.current.endpoint = destination.as_ref().map(|destination| destination.endpoint.clone());
         let state = ctx.current.policy.get_or_insert_default();
@@ -302,6 +213,7 @@ impl<'a> Admission<'a> {
         let mut evaluation =
             Evaluation::new(&self.gateway.snapshot.policies, &mut request, state, &mut ctx.current.edits)
                 .with_plugins(&mut plugins);
+
         let evaluated = if !self.is_started {
             self.is_started = true;
             evaluation.start(destination.take()).await
@@ -317,8 +229,8 @@ impl<'a> Admission<'a> {
         Ok(())
     }
 
-    /// Whether a plugin has sent a TCP connection from an endpoint with HTTP guards to a Go agent that may serve HTTP. The
-    /// client could send that service requests that no guard has seen.
+    /// Whether a plugin has sent a TCP connection from an endpoint with HTTP guards to a Go agent that may serve HTTP.
+    /// The client could send that service requests that no guard has seen.
     fn tunnels_past_guard(&self, to: &ResolvedEndpoint) -> bool {
         let snapshot = &self.gateway.snapshot;
         let served = |endpoint| snapshot.policies.protocols(endpoint, snapshot.plugins.hooks_for(endpoint));
@@ -329,4 +241,31 @@ impl<'a> Admission<'a> {
                 && !served(&to.endpoint).is_chosen
         })
     }
+}
+
+/// Steers the selection among the listener's agents, if a plugin has chosen one, an earlier attempt has tried some, or
+/// the request came to a host or port that an agent has claimed.
+fn set_agent_preference(client: &Identified, listener: &EndpointKey, ctx: &mut RequestContext) {
+    let claim = match client.claim.as_deref() {
+        Some((holder, claim)) if holder == listener => Some(claim.clone()),
+        _ => None,
+    };
+    let chosen = ctx.current.chosen_agent;
+    if chosen.is_none() && ctx.reroutes.is_none() && claim.is_none() {
+        return;
+    }
+    let avoided = ctx.reroutes.as_ref().map(|reroutes| reroutes.tried_agents(listener)).unwrap_or_default();
+    ctx.current.upstreams.preference = AgentPreference { chosen, avoided, claim }.into_option();
+}
+
+/// Makes the request's framing match a body that plugins have read or edited.
+fn reframe_body(body: &mut Option<Box<BodyStream>>, framing: &mut Framing) {
+    let Some(stream) = body else { return };
+    // An empty body that was only read must not gain a length.
+    if matches!(framing, Framing::Absent) && !stream.is_transformed() {
+        *body = None;
+        return;
+    }
+    let declared = if let Framing::Length(length) = *framing { Some(length) } else { None };
+    *framing = stream.length(declared).map_or(Framing::Open, Framing::Length);
 }

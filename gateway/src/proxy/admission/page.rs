@@ -9,6 +9,7 @@ use crate::downstream::exchange;
 use crate::proxy::context::RequestContext;
 use crate::proxy::gateway::Gateway;
 
+/// Returns the page of another endpoint that has caused this request to `destination`, if there is one.
 pub(super) fn find_foreign(
     gateway: &Gateway,
     resolution: &Resolution<'_>,

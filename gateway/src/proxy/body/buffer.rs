@@ -1,4 +1,4 @@
-//! Reads from a client or an upstream into the body that plugins see.
+//! The buffering of a client's or an upstream's bytes in the body that plugins see.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use super::response::{BodyError, COALESCED_CHUNK, ResponseBody};
 use crate::downstream::client::Client;
 use crate::downstream::exchange::BodyChunk;
 
-/// Timeout for buffering a body, so that a trickle cannot hold memory forever.
+/// The timeout for buffering a body, so that a trickle cannot hold memory forever.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs the transforms, or else reads from the client. Cancel safe.
+/// Runs the transforms, or reads from the client if they need more input. It is cancel safe.
 pub(in crate::proxy) async fn advance_request(
     body: &mut BodyStream,
     client: &Client,
@@ -43,6 +43,7 @@ pub(in crate::proxy) async fn advance_request(
                 return Ok(());
             }
         }
+
         // Small chunks that are ready share a plugin call and a frame.
         if body.received() - start >= COALESCED_CHUNK as u64 {
             return Ok(());
@@ -54,18 +55,19 @@ pub(in crate::proxy) async fn advance_request(
     }
 }
 
-/// Reads a request body until it is complete or more than `max` bytes are ready. `limit` bounds the bytes from the
+/// Reads a request body until it is complete or more than `max` bytes are ready. `max_body` bounds the bytes from the
 /// client, of which a transform may keep none.
 pub(in crate::proxy) async fn fill_request(
     body: &mut BodyStream,
     client: &Client,
-    (max, limit): (usize, Option<u64>),
+    max: usize,
+    max_body: Option<u64>,
     idle_timeout: Option<Duration>,
 ) -> Result<()> {
     let fill = async {
         while !body.is_complete() && body.ready().len() <= max {
             advance_request(body, client, idle_timeout).await?;
-            check_received(body, limit)?;
+            check_received(body, max_body)?;
         }
         Ok(())
     };
@@ -81,7 +83,7 @@ pub(in crate::proxy) fn check_received(body: &BodyStream, limit: Option<u64>) ->
     }
 }
 
-/// Like [`fill_request`], for a response.
+/// Reads a response body until it is complete or more than `max` bytes are ready.
 pub(in crate::proxy) async fn fill_response(body: &mut ResponseBody, max: usize) -> Result<(), Failure> {
     let fill = async {
         while !body.chain().is_complete() && body.chain().ready().len() <= max {

@@ -1,4 +1,4 @@
-//! Response body reader for a tunnel stream.
+//! The reader of a response body on a tunnel stream.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::route::transport::is_graceful_end;
 
 /// Chunks below this many bytes are coalesced with others that are ready.
 pub(crate) const SMALL_CHUNK: usize = 1 << 10;
-/// Approximate size of a coalesced chunk, in bytes: one HTTP/2 frame.
+/// The approximate size of a coalesced chunk, in bytes, which is that of one HTTP/2 frame.
 pub(crate) const COALESCED_CHUNK: usize = 16 << 10;
 /// How long an encoder waits for the rest of a small body. A busy agent sends it within a few of its polls.
 const GATHER_TIMEOUT: Duration = Duration::from_millis(50);
@@ -23,7 +23,7 @@ const GATHER_TIMEOUT: Duration = Duration::from_millis(50);
 /// A response body. A chunk's window is released when the next one is requested, so a slow client applies backpressure
 /// to the service and no buffer grows in between.
 pub(crate) struct ResponseBody {
-    /// It is dropped once the chain needs no more of it, which cancels the stream.
+    /// The upstream's stream. It is dropped once the chain needs no more of it, which cancels the stream.
     source: Option<Source>,
     chain: Option<Box<BodyStream>>,
 }
@@ -37,8 +37,8 @@ struct Source {
 
 /// The next item of a response body.
 pub(crate) enum Next {
-    /// Data, and whether it ends the body without trailers.
-    Data(Bytes, bool),
+    /// A chunk of data. `end` is whether it ends the body, which then has no trailers.
+    Data { data: Bytes, end: bool },
     /// The end of the body, with its trailers if any.
     End(Option<HeaderMap>),
 }
@@ -79,7 +79,7 @@ impl ResponseBody {
         }
     }
 
-    /// Signals when the tunnel aborts this body because the client stopped reading.
+    /// Returns a watch that fires when the tunnel aborts this body because the client stopped reading.
     pub(crate) fn stalled(&self) -> StallWatch {
         self.source.as_ref().map(|source| source.body.stalled()).unwrap_or_default()
     }
@@ -92,7 +92,7 @@ impl ResponseBody {
         }
     }
 
-    /// Reads the next item. Cancel safe.
+    /// Reads the next item. It is cancel safe.
     pub(crate) async fn next(&mut self) -> Result<Next, BodyError> {
         if let (Some(source), None) = (&mut self.source, &self.chain) {
             return source.read().await.map_err(BodyError::Receive);
@@ -113,7 +113,7 @@ impl ResponseBody {
         }
         let data = chain.take_data();
         if !data.is_empty() {
-            return Some(Ok(Next::Data(data, chain.is_empty())));
+            return Some(Ok(Next::Data { data, end: chain.is_empty() }));
         }
         if !chain.is_complete() {
             return None;
@@ -122,7 +122,7 @@ impl ResponseBody {
         Some(Ok(Next::End(end.flatten())))
     }
 
-    /// Runs the filters, or else reads from the upstream. Cancel safe.
+    /// Runs the filters, or reads from the upstream if they need more input. It is cancel safe.
     pub(crate) async fn advance(&mut self) -> Result<(), BodyError> {
         if self.chain().has_filters() {
             // A filter may pause the reader.
@@ -170,7 +170,8 @@ impl ResponseBody {
         let _ = timeout(GATHER_TIMEOUT, rest).await;
     }
 
-    /// Adds what else has arrived of a body's start, since an encoder is much faster on a whole body. It never waits.
+    /// Adds as much of the body's start as has already arrived, since an encoder is much faster on a whole body. It
+    /// never waits.
     fn gather_start(&mut self) {
         for _ in 0..MAX_CHUNK / SMALL_CHUNK {
             let chain = self.chain();
@@ -184,25 +185,37 @@ impl ResponseBody {
     fn push_ready(&mut self) -> bool {
         let Some(source) = &mut self.source else { return false };
         match source.read().now_or_never() {
-            Some(Ok(next)) => self.push(next),
-            failed => {
-                source.error = failed.and_then(Result::err);
-                return false;
+            Some(Ok(next)) => {
+                self.push(next);
+                true
             }
+            Some(Err(error)) => {
+                source.error = Some(error);
+                false
+            }
+            None => false,
         }
-        true
     }
 
     fn push(&mut self, next: Next) {
-        let (data, end) = match next {
-            Next::Data(data, end) => (data, end.then_some(None)),
-            Next::End(trailers) => (Bytes::new(), Some(trailers)),
-        };
-        self.chain().push(data);
-        if let Some(trailers) = end {
-            self.chain().close(trailers);
-            self.source = None;
+        match next {
+            Next::Data { data, end } => {
+                self.chain().push(data);
+                if end {
+                    self.close(None);
+                }
+            }
+            Next::End(trailers) => {
+                // Even an empty push reports the size of the buffer to a plugin that reads the body.
+                self.chain().push(Bytes::new());
+                self.close(trailers);
+            }
         }
+    }
+
+    fn close(&mut self, trailers: Option<HeaderMap>) {
+        self.chain().close(trailers);
+        self.source = None;
     }
 }
 
@@ -226,18 +239,18 @@ impl Source {
             return Some(Err(BodyError::Receive(error)));
         }
         match self.data_now()? {
-            Some(Ok(data)) => Some(Ok(self.finish_chunk(data))),
-            Some(Err(error)) => Some(Err(BodyError::Receive(error))),
-            None => None,
+            Ok(data) => Some(Ok(self.finish_chunk(data))),
+            Err(error) => Some(Err(BodyError::Receive(error))),
         }
     }
 
     fn finish_chunk(&mut self, data: Bytes) -> Next {
         let end = self.is_ended();
         if end || data.len() >= SMALL_CHUNK {
-            return Next::Data(data, end);
+            return Next::Data { data, end };
         }
-        Next::Data(self.coalesce(&data), self.is_ended())
+        let data = self.coalesce(&data);
+        Next::Data { data, end: self.is_ended() }
     }
 
     /// Coalesces small chunks that are ready. Each would otherwise be its own frame, and clients close connections with
@@ -246,29 +259,30 @@ impl Source {
         let mut all = BytesMut::from(first);
         while all.len() < COALESCED_CHUNK {
             match self.data_now() {
-                Some(Some(Ok(more))) => all.extend_from_slice(&more),
-                Some(Some(Err(error))) => {
+                Some(Ok(more)) => all.extend_from_slice(&more),
+                Some(Err(error)) => {
                     self.error = Some(error);
                     break;
                 }
-                Some(None) | None => break,
+                None => break,
             }
         }
         all.freeze()
     }
 
-    /// Polls for data once. Returns `None` if none is ready, and `Some(None)` at the end.
-    fn data_now(&mut self) -> Option<Option<Result<Bytes, ReceiveError>>> {
+    /// Polls for data once. Returns `None` if there is none, now or ever: only [`Source::read`] tells the two apart.
+    fn data_now(&mut self) -> Option<Result<Bytes, ReceiveError>> {
         // The poll is unconstrained, because an exhausted tokio budget would hide data that is ready.
-        tokio::task::unconstrained(self.body.data()).now_or_never()
+        tokio::task::unconstrained(self.body.data()).now_or_never().flatten()
     }
 
     async fn trailers(&mut self) -> Result<Next, ReceiveError> {
         match self.body.trailers().await {
-            Ok(trailers) => Ok(Next::End(trailers.map(|mut trailers| {
+            Ok(Some(mut trailers)) => {
                 headers::strip_trailers(&mut trailers);
-                trailers
-            }))),
+                Ok(Next::End(Some(trailers)))
+            }
+            Ok(None) => Ok(Next::End(None)),
             Err(error) if is_graceful_end(&error) => Ok(Next::End(None)),
             Err(error) => Err(error),
         }
@@ -328,7 +342,7 @@ mod tests {
 
     fn data(next: Result<Next, BodyError>) -> (Bytes, bool) {
         match next.unwrap() {
-            Next::Data(data, end) => (data, end),
+            Next::Data { data, end } => (data, end),
             Next::End(_) => panic!("unexpected end of body"),
         }
     }

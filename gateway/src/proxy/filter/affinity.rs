@@ -21,12 +21,15 @@ pub(crate) fn assign(by: &Affinity, client: &HeaderMap, ctx: &mut RequestContext
         Affinity::ClientIp => {
             ctx.client_info.address.ip().map(|address| Key::of(address.to_string().as_bytes()))
         }
-        Affinity::Cookie(name) => Some(cookie(headers, name).map(Key::of).unwrap_or_else(|| {
-            // Random, so it reveals nothing about the agents.
-            let value = format!("{:032x}", rand::random::<u128>());
-            ctx.current.affinity_cookie = set_cookie(name, &value, ctx.client_info.is_secure(headers));
-            Key::of(value.as_bytes())
-        })),
+        Affinity::Cookie(name) => match cookie(headers, name) {
+            Some(value) => Some(Key::of(value)),
+            None => {
+                // The value is random, so it reveals nothing about the agents.
+                let value = format!("{:032x}", rand::random::<u128>());
+                ctx.current.affinity_cookie = set_cookie(name, &value, ctx.client_info.is_secure(headers));
+                Some(Key::of(value.as_bytes()))
+            }
+        },
     };
 }
 

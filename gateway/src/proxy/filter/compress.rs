@@ -1,4 +1,4 @@
-//! `compress`: which responses are compressed, and with which content coding.
+//! The `compress` policy, which decides whether a response is compressed, and with which content coding.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, StatusCode};
@@ -11,7 +11,7 @@ use pingora_http::{RequestHeader, ResponseHeader};
 use crate::metrics::Metrics;
 use crate::proxy::context::RequestContext;
 
-/// Some intermediaries buffer a compressed event stream, so a pattern does not match it.
+/// The media type that wildcard patterns never match, because some intermediaries buffer a compressed event stream.
 const EVENT_STREAM: &str = "text/event-stream";
 
 /// Edits a final response head, and returns the encoder for its body if that is to be compressed.
@@ -29,6 +29,7 @@ pub(crate) fn negotiate(
     } else {
         None
     };
+
     if response.status == StatusCode::NOT_MODIFIED {
         let tag = cached_tag(settings, &request.headers, &response.headers, coding)?;
         let _ = response.insert_header(header::ETAG, tag);
@@ -38,9 +39,10 @@ pub(crate) fn negotiate(
     {
         return None;
     }
+
     let coding = coding?.name();
     let encoder = match request.method {
-        // It gets the headers of a GET (RFC 9110, section 9.3.2).
+        // A response to HEAD has the headers of one to GET, but no body to encode (RFC 9110, section 9.3.2).
         Method::HEAD => None,
         _ if is_empty => return None,
         _ => {
@@ -76,7 +78,7 @@ fn cached_tag(
     if listed.is_empty() {
         return marked(&coding?);
     }
-    // Release 0.4.0 weakened the tag instead.
+    // A client may have cached the response from release 0.4.0, which weakened the tag instead of marking it.
     let weak = HeaderValue::from_bytes(&[b"W/", response.get(header::ETAG)?.as_bytes()].concat());
     let mut tags = coding.iter().chain(&settings.encodings).filter_map(marked).chain(weak);
     tags.find(|tag| tag.to_str().is_ok_and(|tag| listed.contains(tag)))
@@ -99,40 +101,61 @@ fn may_vary(settings: &CompressSettings, response: &ResponseHeader) -> bool {
     let headers = &response.headers;
     let media_type =
         text(headers, header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
-    let matches = |pattern: &String| match pattern.to_ascii_lowercase().split_once('*') {
+    let status = response.status.as_u16();
+    if matches!(status, 100..200 | 204 | 205)
+        || metadata::coding(headers).is_some()
+        || forbids_transform(headers)
+    {
+        return false;
+    }
+    let is_too_small = declared_length(headers).is_some_and(|length| length < settings.min_size.0.max(1));
+    if is_too_small && !matches!(status, 206 | 304) {
+        return false;
+    }
+    if status == 304 && media_type.is_empty() {
+        return true;
+    }
+    settings.types.iter().any(|pattern| matches_type(pattern, &media_type))
+}
+
+/// Whether a pattern such as `text/*` matches a lowercase media type.
+fn matches_type(pattern: &str, media_type: &str) -> bool {
+    match pattern.to_ascii_lowercase().split_once('*') {
         Some((start, end)) => {
             media_type != EVENT_STREAM
                 && media_type.strip_prefix(start).is_some_and(|rest| rest.ends_with(end))
         }
-        None => pattern.eq_ignore_ascii_case(&media_type),
-    };
-    let length = declared_length(headers);
-    let status = response.status.as_u16();
-    !matches!(status, 100..200 | 204 | 205)
-        && metadata::coding(headers).is_none()
-        && (matches!(status, 206 | 304) || length.is_none_or(|length| length >= settings.min_size.0.max(1)))
-        && !forbids_transform(headers)
-        && (status == 304 && media_type.is_empty() || settings.types.iter().any(matches))
+        None => pattern.eq_ignore_ascii_case(media_type),
+    }
 }
 
 /// The coding with the highest weight (RFC 9110, section 12.5.3). The configured order breaks ties.
 fn choose(offered: &[ContentCoding], request: &HeaderMap) -> Option<ContentCoding> {
-    let weight_of = |wanted: &str| {
-        let lists = request.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
-        lists.flat_map(|list| list.split(',')).find_map(|item| {
-            let (name, parameter) = item.split_once(';').unwrap_or((item, "q=1"));
-            let weight = parameter.split_once('=').and_then(|(_, weight)| weight.trim().parse::<f32>().ok());
-            // `x-gzip` is another name for `gzip` (RFC 9110, section 8.4.1.3).
-            let name = if name.trim().eq_ignore_ascii_case("x-gzip") { "gzip" } else { name.trim() };
-            name.eq_ignore_ascii_case(wanted).then_some((weight.unwrap_or_default() * 1000.0) as u32)
-        })
-    };
-    let weighted = offered
-        .iter()
-        .rev()
-        .filter_map(|coding| Some((weight_of(coding.name()).or_else(|| weight_of("*"))?, *coding)));
+    // `max_by_key` returns the last of equal elements, so the order is reversed.
+    let weighted = offered.iter().rev().filter_map(|coding| {
+        let weight = weight_of(coding.name(), request).or_else(|| weight_of("*", request))?;
+        Some((weight, *coding))
+    });
     let (weight, coding) = weighted.max_by_key(|(weight, _)| *weight)?;
-    (weight > 0 && Some(weight) >= weight_of("identity")).then_some(coding)
+    if weight == 0 || weight_of("identity", request).is_some_and(|identity| identity > weight) {
+        return None;
+    }
+    Some(coding)
+}
+
+/// The weight that `Accept-Encoding` gives a coding, in thousandths, or `None` if it does not list the coding.
+fn weight_of(coding: &str, request: &HeaderMap) -> Option<u32> {
+    let lists = request.get_all(header::ACCEPT_ENCODING).iter().filter_map(|value| value.to_str().ok());
+    for item in lists.flat_map(|list| list.split(',')) {
+        let (name, parameter) = item.split_once(';').unwrap_or((item, "q=1"));
+        // `x-gzip` is another name for `gzip` (RFC 9110, section 8.4.1.3).
+        let name = if name.trim().eq_ignore_ascii_case("x-gzip") { "gzip" } else { name.trim() };
+        if name.eq_ignore_ascii_case(coding) {
+            let weight = parameter.split_once('=').and_then(|(_, weight)| weight.trim().parse::<f32>().ok());
+            return Some((weight.unwrap_or_default() * 1000.0) as u32);
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The plugins' hooks, and the node's own edits of request and response heads. [`super::lifecycle`] has their order.
+//! The plugins' hooks in [`wasm`], and the node's own edits of requests and responses, with one file for each setting.
+//! The filters are independent of each other. [`super::lifecycle`] has their order.
 
 pub(super) mod affinity;
 pub(super) mod compress;

@@ -11,7 +11,8 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 use crate::config::RequestIds;
 
-/// Longest ID accepted from a client, in bytes. Common ones have 32 to 64, and each appears in every log line.
+/// The length of the longest ID that is accepted from a client, in bytes. Common ones have 32 to 64, and each appears
+/// in every log line.
 const MAX_LENGTH: usize = 128;
 
 /// Gives the request one well-formed ID.

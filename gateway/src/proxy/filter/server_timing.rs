@@ -8,7 +8,7 @@ use pingora_http::ResponseHeader;
 
 use crate::proxy::context::RequestContext;
 
-/// The header; `http` has no constant for it.
+/// The header's name, for which `http` has no constant.
 const SERVER_TIMING: &str = "server-timing";
 
 /// Reports how the time to the response head was spent.
@@ -40,7 +40,8 @@ fn append(response: &mut ResponseHeader, timings: Timings) -> Result<()> {
 }
 
 impl Timings {
-    /// The `piko-` prefix avoids collisions with the service's metric names, such as `db` or `cache`.
+    /// Formats the header's value. The `piko-` prefix avoids collisions with the service's metric names, such as `db`
+    /// or `cache`.
     fn text(self) -> String {
         let elsewhere = self.queued + self.retried + self.upstream;
         let node = self.total.saturating_sub(elsewhere);
@@ -54,7 +55,7 @@ impl Timings {
     }
 }
 
-/// Formats as milliseconds with three decimals.
+/// A duration that is displayed as milliseconds with three decimals.
 struct Ms(Duration);
 
 impl std::fmt::Display for Ms {

@@ -31,6 +31,7 @@ use crate::route::retry::{FailurePoint, missed_destination};
 use crate::route::transport::{PendingResponse, ResponseHead, Transport};
 use crate::route::{InFlight, fits_retry_buffer};
 
+/// A request at one upstream, with everything that the steps of forwarding share.
 pub(super) struct Attempt<'a> {
     pub(super) gateway: &'a Gateway,
     pub(super) session: &'a mut Session,
@@ -40,9 +41,10 @@ pub(super) struct Attempt<'a> {
     pub(super) upstream: InFlight,
     pub(super) transport: Transport,
     pub(super) timeout: ResponseTimeout,
-    /// This is set for a half-open probe of an ejected upstream. After this time, another upstream gets the request.
+    /// The time after which another upstream gets the request, if this attempt is a half-open probe of an ejected
+    /// upstream.
     pub(super) probe_timeout: Option<Duration>,
-    /// The bytes sent as [`super::early_data`].
+    /// The number of bytes that were sent as [`super::early_data`].
     pub(super) early_bytes: AtomicUsize,
 }
 
@@ -83,7 +85,8 @@ impl Attempt<'_> {
         alternatives.local || alternatives.remote
     }
 
-    /// Whether readmitting the relaying node leaves an alternative.
+    /// Lets the relaying node be selected again if it has other agents. Returns whether it was readmitted and an
+    /// alternative exists.
     pub(super) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool) -> bool {
         let upstreams = self.gateway.router.remote_upstreams(
             &self.admitted.route,
@@ -95,8 +98,8 @@ impl Attempt<'_> {
         self.ctx.current.upstreams.readmit_relay(point, has_body, upstreams) && self.has_alternative()
     }
 
-    /// A gRPC deadline does not count against the service: clients with short deadlines could get it ejected. Nor does
-    /// an outage of the line.
+    /// Whether a timeout counts against the service. A gRPC deadline does not, because clients with short deadlines
+    /// could get the service ejected. Nor does a timeout while the tunnel is suspended.
     pub(super) fn counts_timeouts(&self) -> bool {
         !matches!(self.timeout, ResponseTimeout::Deadline(_)) && !self.transport.line().is_suspended()
     }
@@ -109,6 +112,7 @@ impl Attempt<'_> {
         }
     }
 
+    /// Waits for a response head, subject to the attempt's timeouts.
     async fn with_timeouts<T>(
         &self,
         head: impl Future<Output = T>,
@@ -124,6 +128,7 @@ impl Attempt<'_> {
         boxed(|| self.with_timeouts_slow(head, progress)).await
     }
 
+    /// Continues a wait that has lasted long enough for a timeout, a failover or a shutdown to matter.
     async fn with_timeouts_slow<T>(
         &self,
         head: impl Future<Output = T>,
@@ -149,8 +154,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// A gRPC call or an event stream may wait days for its head. It releases its permits when a request would be
-    /// overdue, or a few thousand of them would starve other requests.
+    /// Releases the permits of a gRPC call or an event stream when an ordinary request would be overdue. Such a call
+    /// may wait days for its head, and a few thousand of them would starve other requests.
     async fn release_when_long_lived(&self) -> Infallible {
         if let Some(overdue) = self.admitted.timeouts.overdue
             && !matches!(self.timeout, ResponseTimeout::Idle(_))
@@ -174,8 +179,8 @@ impl Attempt<'_> {
         std::future::pending().await
     }
 
-    /// Completes when the tunnel is unresponsive and the request can move. A non-idempotent request stays even if none of it
-    /// was sent yet: a queued head cannot be withdrawn, so a peer that recovers would still read it.
+    /// Completes when the tunnel is unresponsive and the request can move. A non-idempotent request stays even if none
+    /// of it was sent yet: a queued head cannot be withdrawn, so a peer that recovers would still read it.
     async fn fail_over(&self) {
         let request = self.session.req_header();
         let repeatable = self.ctx.repeatable;
@@ -192,6 +197,7 @@ impl Attempt<'_> {
         boxed(|| self.transport.strands_flow(|| self.gateway.router.can_serve(&self.admitted.route))).await;
     }
 
+    /// Records a response timeout, and returns its error.
     fn timed_out(&self) -> AttemptError {
         if self.counts_timeouts() {
             self.upstream.record(Outcome::Bad(Fault::Timeout));
@@ -230,6 +236,7 @@ impl Attempt<'_> {
         }
     }
 
+    /// Whether this response calls for a fallback, and one is left.
     fn may_fall_back(&self, response: &Response<Receiver>) -> bool {
         if !self.ctx.calls_for_fallback(response.status(), response.headers()) {
             return false;
@@ -238,9 +245,11 @@ impl Attempt<'_> {
         self.ctx.current.checkpoints.next_fallback(is_idempotent).is_some()
     }
 
-    /// HTTP/1.0 has no informational responses, and this node sends its own 100.
+    /// Relays an informational response, unless the client speaks HTTP/1.0, which has none, or it is a 100 or a 101,
+    /// which this node sends itself.
     ///
-    /// This never waits for the client. Heads are not flow-controlled, so an agent's further heads would pile up meanwhile.
+    /// This never waits for the client. Heads are not flow-controlled, so an agent's further heads would pile up
+    /// meanwhile.
     fn relay_informational(&self, response: Response<()>) -> Result<(), AttemptError> {
         let (head, ()) = response.into_parts();
         let is_local = matches!(head.status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS);

@@ -1,4 +1,4 @@
-//! The steps of every relay: the filter of the head, and the copy of the body.
+//! The two steps of relaying a response: filtering its head, and copying its body.
 
 use pingora_http::ResponseHeader;
 use pingora_proxy::ProxyHttp as _;
@@ -7,7 +7,8 @@ use super::attempt::Attempt;
 use super::error::AttemptError;
 use crate::proxy::body::response::{Next, ResponseBody};
 
-/// Marks the start of the response and runs the `response_filter` phase.
+/// Marks the start of the response and runs the `response_filter` phase. Fails with [`AttemptError::Rerouted`] if a
+/// plugin asks for a retry.
 pub(super) async fn filter_head(
     attempt: &mut Attempt<'_>,
     head: &mut ResponseHeader,
@@ -19,17 +20,19 @@ pub(super) async fn filter_head(
         .response_filter(attempt.session, head, attempt.ctx)
         .await
         .map_err(AttemptError::filter)?;
+
     let ctx = &mut **attempt.ctx;
     if ctx.reroutes.is_some() {
         if ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.retry().is_some()) {
             return Err(AttemptError::Rerouted);
         }
-        // The response may last for days.
+        // The checkpoints are freed, because no retry can follow and the response may last for days.
         ctx.current.checkpoints.clear();
     }
     Ok(())
 }
 
+/// Writes the queued head and the body to the client. `ended` is whether the head has already ended the response.
 pub(super) async fn copy_body(
     attempt: &Attempt<'_>,
     mut body: ResponseBody,
@@ -43,7 +46,7 @@ pub(super) async fn copy_body(
         let mut truncated = None;
         match next {
             None => {}
-            Some(Ok(Next::Data(data, end))) => {
+            Some(Ok(Next::Data { data, end })) => {
                 client.queue(data, end).map_err(AttemptError::Client)?;
                 ended = end;
                 // A large frame usually follows a small one (see `frame_size::unaligned`), and the two share a write.
@@ -61,6 +64,8 @@ pub(super) async fn copy_body(
             }
             Some(Err(error)) => truncated = Some(error),
         }
+
+        // The data that preceded an error is flushed before the error is reported.
         tokio::select! {
             biased;
             flushed = client.flush(attempt.gateway.timeouts.write) => flushed.map_err(AttemptError::Client)?,

@@ -15,7 +15,8 @@ use crate::proxy::reroutes::allowance::Upload;
 
 /// Drives both directions until `download` has relayed the response, or either of them fails.
 ///
-/// `upload` sends or discards the request body, and then waits for a disconnect. `shared` is that body's.
+/// `upload` sends or discards the request body, and then waits for a disconnect. `shared` is the state that the request
+/// body shares with the response hooks.
 pub(super) fn run(
     client: &Client,
     shared: Option<Arc<Upload>>,

@@ -10,11 +10,12 @@ use pingora_error::Error;
 
 use super::attempt::Attempt;
 
-/// Maximum writes. The agent reads nothing while it connects, and h2 closes a tunnel on which tiny frames pile up.
+/// The maximum number of early writes. The agent reads nothing while it connects, and h2 closes a tunnel on which tiny
+/// frames pile up.
 const MAX_WRITES: usize = 4;
 
 /// Sends what the client has written, and counts it in [`Attempt::early_bytes`]. Returns when the client disconnects.
-/// Cancel safe.
+/// It is cancel safe.
 pub(super) async fn send(attempt: &Attempt<'_>, stream: &mut Sender) -> Box<Error> {
     for _ in 0..MAX_WRITES {
         let data = match attempt.client.peek(attempt.early_bytes.load(Relaxed)).await {
@@ -22,14 +23,15 @@ pub(super) async fn send(attempt: &Attempt<'_>, stream: &mut Sender) -> Box<Erro
             Ok(_) => break,
             Err(disconnected) => return disconnected,
         };
-        // The response reports the cause.
+        // If the write fails, the response reports the cause.
         let Ok(written) = stream.write(data).await else { break };
         attempt.early_bytes.fetch_add(written, Relaxed);
     }
     attempt.client.disconnected().await
 }
 
-/// Early data rules out a failover, bypasses body filters, and arrives before a plugin can reject the response.
+/// Whether the attempt may send early data, which rules out a failover, bypasses body filters, and arrives before a
+/// plugin can reject the response.
 fn is_allowed(attempt: &Attempt<'_>) -> bool {
     attempt.probe_timeout.is_none()
         && !attempt.upstream.target().is_suspect()

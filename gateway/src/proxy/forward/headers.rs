@@ -1,4 +1,5 @@
-//! Header rules of forwarding: the upstream request head and the downstream response head. Framing is always rebuilt.
+//! The header rules of forwarding, for the upstream request head and the downstream response head. Framing is always
+//! rebuilt.
 
 use http::header;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -32,6 +33,7 @@ pub(crate) fn upstream_request(
         let value = HeaderValue::from_str(value).map_err(|_| Failure::InvalidEndpoint)?;
         headers.insert(name, value);
     }
+
     let mut request = Request::new(());
     match &parsed.upgrade {
         Some(Upgrade::Tcp(_, encoding)) => {
@@ -71,7 +73,7 @@ fn target(head: &RequestHeader, parsed: &ParsedHead) -> Result<Uri, Failure> {
     Uri::from_parts(target).map_err(|_| Failure::BadRequest)
 }
 
-/// A CONNECT target is only an authority (RFC 9113, section 8.5), here the endpoint.
+/// The target of a CONNECT request, which is only an authority (RFC 9113, section 8.5). It names the endpoint.
 fn connect_target(endpoint: &EndpointId) -> Result<Uri, Failure> {
     let mut target = uri::Parts::default();
     let authority = Authority::try_from(endpoint.as_str()).map_err(|_| Failure::InvalidEndpoint)?;

@@ -10,24 +10,30 @@ use crate::proxy::local_reply::LocalReply;
 use crate::proxy::reply;
 use crate::route::Kind;
 
-/// Applies the policy of a local listener, and adds the user to the upstream request's `headers`. Returns `false` if the
-/// client has been sent a response instead.
+/// The result of a listener's policy that has not failed the request.
+pub(super) enum Verdict {
+    Allowed,
+    /// The policy has sent the client a response of its own.
+    Responded,
+}
+
+/// Applies the policy of a local listener, and adds the user to the upstream request's `headers`.
 pub(super) async fn admit(
     attempt: &mut Attempt<'_>,
     guard: &ListenerGuard,
     headers: &mut HeaderMap,
-) -> Result<bool, AttemptError> {
+) -> Result<Verdict, AttemptError> {
     let ctx = &mut **attempt.ctx;
     let policies = &attempt.gateway.snapshot.policies;
     let host = ctx.head.host().unwrap_or_default();
     let decision = guard.check(policies, &attempt.admitted.as_sent, host, ctx.head.protocol()).await;
     match decision.apply(headers, ctx.current.policy.get_or_insert_default()) {
-        Ok(()) => Ok(true),
+        Ok(()) => Ok(Verdict::Allowed),
         Err(Stop::Fail(failure)) => Err(AttemptError::fatal(failure)),
         Err(Stop::Respond(response)) => {
             let reply = LocalReply::framed(*response).map_err(AttemptError::filter)?;
             reply::send(attempt.gateway, attempt.session, ctx, reply).await.map_err(AttemptError::Client)?;
-            Ok(false)
+            Ok(Verdict::Responded)
         }
     }
 }
@@ -39,6 +45,7 @@ pub(super) fn check_response(attempt: &mut Attempt<'_>, response: &HeaderMap) ->
     let Some(failure) = failure.filter(|failure| ListenerGuard::FAILURES.contains(failure)) else {
         return Ok(());
     };
+
     let cookies =
         response.get_all(header::SET_COOKIE).iter().map(|cookie| (header::SET_COOKIE, cookie.clone()));
     let proxy = response.get(headers::UNVOUCHED_PROXY).and_then(|proxy| proxy.to_str().ok()?.parse().ok());

@@ -1,6 +1,14 @@
 //! Forwarding: sends a client's request to an upstream and relays the response, retrying where that is safe.
 //!
 //! The request body and the response move independently, so neither direction waits for the other.
+//!
+//! Start at [`Forward::send`], which runs the retry loop of [`crate::route::dispatch`]. Each iteration takes these
+//! steps:
+//!
+//! 1. [`select`] waits for an upstream.
+//! 2. [`send`] builds the head with [`headers`], applies the listener's policy in [`last_hop`], and opens the stream.
+//! 3. [`request_body`] uploads the body, while [`attempt`] waits for the response head. [`duplex`] drives both.
+//! 4. [`response`] filters the head and [`copy`] relays the body. An accepted [`upgrade`] is copied in both directions.
 
 mod attempt;
 mod copy;
@@ -54,12 +62,13 @@ pub(super) struct Forward<'a> {
     pub(super) client: Client,
     pub(super) admitted: &'a mut Admitted,
     pub(super) body: RequestBody,
+    /// Whether the request's method is idempotent.
     idempotent: bool,
-    /// Another node refused an attempt because its tunnels are full.
+    /// Whether another node has refused an attempt because its tunnels are full.
     saw_overload: bool,
-    /// A service may have received the request.
+    /// Whether a service may have received the request.
     maybe_processed: bool,
-    /// The client disconnected while a retry or a fallback was being decided or admitted.
+    /// Whether the client disconnected while a retry or a fallback was being decided or admitted.
     pub(super) has_client_left: bool,
     pub(super) held: Option<Box<Held>>,
 }
@@ -101,6 +110,7 @@ impl<'a> Forward<'a> {
         acquire_permit(self.gateway, self.ctx, &self.client, self.admitted)
             .await
             .map_err(Failure::into_error)?;
+
         while let Err(error) = dispatch(self).await {
             if self.drop_range() {
                 continue;
@@ -167,11 +177,12 @@ impl Dispatch for Forward<'_> {
 }
 
 impl Forward<'_> {
+    /// Records a failed attempt, and tells the retry loop how far the request got.
     fn failed(&mut self, error: AttemptError, span: Option<&mut Recording>) -> Failed<Box<Error>> {
         let failed = match error {
             AttemptError::Client(error) => Failed { point: FailurePoint::ResponseStarted, error },
             AttemptError::Declined(point, _) => Failed { point, error: Failure::Unreachable.into_error() },
-            // No other upstream of this endpoint is tried.
+            // A response that counts as started keeps the loop from trying another upstream of this endpoint.
             AttemptError::Rerouted => {
                 return Failed {
                     point: FailurePoint::ResponseStarted,
@@ -206,19 +217,22 @@ impl Forward<'_> {
         saved.body.replay().is_possible(self.body.is_replayable(), self.client.read_position())
     }
 
-    /// Prepares a request for the whole body, if a plugin has refused a part of it.
+    /// Removes `Range` if a plugin has refused a partial response, and lets the same upstream be tried again. Returns
+    /// whether the request should be repeated.
     fn drop_range(&mut self) -> bool {
         let is_refused = self.ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.wants_whole_body());
-        if !is_refused
-            || !self.ctx.repeatable
-            || self.session.req_header_mut().remove_header(&RANGE).is_none()
-        {
+        if !is_refused || !self.ctx.repeatable {
+            return false;
+        }
+        let range = self.session.req_header_mut().remove_header(&RANGE);
+        if range.is_none() {
             return false;
         }
         self.ctx.current.upstreams.excluded.pop();
         true
     }
 
+    /// Lends this request to an attempt. The body is lent separately, so that both directions can run at once.
     fn attempt_at(&mut self, upstream: InFlight, transport: Transport) -> (Attempt<'_>, &mut RequestBody) {
         let Forward { gateway, session, ctx, client, admitted, body, .. } = self;
         let timeout = timeout::with(&session.req_header().headers, admitted.timeouts.limit);
@@ -250,6 +264,7 @@ impl Forward<'_> {
                 .await
                 .map_err(AttemptError::Client)?;
         }
+
         let idempotent = self.idempotent;
         let (mut attempt, body) = self.attempt_at(upstream, transport);
         if let Some(timeout) = attempt.upstream.probe()
@@ -258,11 +273,13 @@ impl Forward<'_> {
         {
             attempt.probe_timeout = Some(timeout);
         }
+
         let (point, declined) = match send::run(&mut attempt, sender, body, span).await {
             Err(AttemptError::Declined(point, response)) => (point, response),
             Err(error @ AttemptError::Upstream(point, _))
                 if attempt.has_sent_early_data() && !point.is_unprocessed() =>
             {
+                // The service may have acted on the early data.
                 body.forbid_replay();
                 return Err(error);
             }
@@ -275,6 +292,8 @@ impl Forward<'_> {
             }
             result => return result,
         };
+
+        // The upstream has responded with an error. Another upstream is preferred, and after that a fallback.
         let facts = RetryFacts {
             idempotent,
             replayable: body.is_replayable(),
@@ -285,6 +304,7 @@ impl Forward<'_> {
         {
             return Err(AttemptError::Declined(point, declined));
         }
+
         let Attempt { upstream, transport, .. } = attempt;
         let held = Box::new(Held { upstream, transport, response: *declined });
         self.maybe_processed |= !point.is_unprocessed();

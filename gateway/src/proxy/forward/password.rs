@@ -7,7 +7,7 @@ use piko_wire::password;
 use super::attempt::Attempt;
 use crate::route::Kind;
 
-/// Adds that password to the upstream request's `headers`, in a form that no service gets.
+/// Adds the client's withheld password to the upstream request's `headers`, in a form that no service gets.
 pub(super) fn add_for_listener(attempt: &Attempt<'_>, headers: &mut HeaderMap) {
     let Some(password) = &attempt.admitted.password else { return };
     if attempt.upstream.checks_password() {

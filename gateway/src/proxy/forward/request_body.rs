@@ -1,4 +1,4 @@
-//! Request body forwarding, with a replay buffer for retries.
+//! The forwarding of a request body, with a replay buffer for retries.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -8,8 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt as _;
 use http::{HeaderMap, HeaderName};
 use piko_body::BodyStream;
-use piko_policy::Failure;
-use piko_policy::remove_identity;
+use piko_policy::{Failure, remove_identity};
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::send::Sender;
 use piko_wire::framing::{Framing, MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
@@ -36,14 +35,16 @@ pub(crate) struct RequestBody {
     /// The chunks read so far, in order.
     buffered: Vec<Bytes>,
     buffered_bytes: usize,
-    /// The body exceeded the replay buffer, or must not be sent again.
+    /// Whether the body has exceeded the replay buffer, or must not be sent again.
     overflowed: bool,
-    /// This is set once the body has been read completely, and holds its trailers if it has any.
-    ended: Option<Option<HeaderMap>>,
+    /// The end of the body, once all of it has been read.
+    ended: Option<End>,
+    /// The names of the guarded headers, which a client must not send as trailers instead.
     forbidden_trailers: Vec<HeaderName>,
     /// The policies' filters for the current attempt.
     filters: Option<Box<BodyStream>>,
-    /// The plugins that transform what the client sends, and the limit on that. The replay buffer has their output.
+    /// The stream in which plugins transform what the client sends, and the policy's `max_body`. The replay buffer has
+    /// the plugins' output.
     transformed: Option<(Box<BodyStream>, Option<u64>)>,
     /// The stream that plugins have seen, if none transforms it. It knows how their edits have changed the length.
     emptied: Option<Box<BodyStream>>,
@@ -51,14 +52,20 @@ pub(crate) struct RequestBody {
     pub(super) shared: Option<Arc<Upload>>,
 }
 
+/// The end of a request body.
+#[derive(Default)]
+struct End {
+    trailers: Option<HeaderMap>,
+}
+
 impl RequestBody {
-    /// `empty` means that the request has no body.
-    pub(crate) fn new(empty: bool) -> RequestBody {
+    /// A body of which nothing has been read yet.
+    fn unread() -> RequestBody {
         RequestBody {
             buffered: Vec::new(),
             buffered_bytes: 0,
             overflowed: false,
-            ended: empty.then_some(None),
+            ended: None,
             forbidden_trailers: Vec::new(),
             filters: None,
             transformed: None,
@@ -67,13 +74,19 @@ impl RequestBody {
         }
     }
 
-    /// The body of an admitted request.
+    /// The body of a request that has none.
+    fn empty() -> RequestBody {
+        RequestBody { ended: Some(End::default()), ..RequestBody::unread() }
+    }
+
+    /// The body of an admitted request. `body` is the stream that plugins have seen, if any.
     pub(in crate::proxy) fn of(body: Option<Box<BodyStream>>, ctx: &RequestContext) -> RequestBody {
         let mut body = match body {
             Some(body) => {
                 RequestBody::buffered(body, ctx.current.policy.as_ref().and_then(|state| state.max_length()))
             }
-            None => RequestBody::new(matches!(ctx.head.body, Framing::Absent | Framing::Length(0))),
+            None if matches!(ctx.head.body, Framing::Absent | Framing::Length(0)) => RequestBody::empty(),
+            None => RequestBody::unread(),
         };
         if !body.is_empty() {
             body.forbidden_trailers = ctx.current.edits.guarded_names().cloned().collect();
@@ -88,7 +101,8 @@ impl RequestBody {
     /// A body that plugins have seen. What they have read can be replayed whatever its size. `limit` is `max_body`.
     fn buffered(mut body: Box<BodyStream>, limit: Option<u64>) -> RequestBody {
         let (data, ended) = body.take();
-        let mut request = RequestBody { buffered_bytes: data.len(), ended, ..RequestBody::new(false) };
+        let ended = ended.map(|trailers| End { trailers });
+        let mut request = RequestBody { buffered_bytes: data.len(), ended, ..RequestBody::unread() };
         if !data.is_empty() {
             request.buffered = vec![data];
         }
@@ -103,7 +117,7 @@ impl RequestBody {
     /// Takes the body back for another admission. Returns `None` if a part of it is gone.
     pub(in crate::proxy) fn rewind(&mut self) -> Option<Box<BodyStream>> {
         let RequestBody { mut buffered, overflowed, ended, transformed, emptied, .. } =
-            std::mem::replace(self, RequestBody::new(true));
+            std::mem::replace(self, RequestBody::empty());
         // What is left must not pass for an empty body.
         self.overflowed = true;
         if overflowed {
@@ -111,7 +125,7 @@ impl RequestBody {
         }
         let mut body = transformed.map(|(body, _)| body).or(emptied).unwrap_or_default();
         let data = if buffered.len() == 1 { buffered.remove(0) } else { buffered.concat().into() };
-        body.put_back(data, ended);
+        body.put_back(data, ended.map(|end| end.trailers));
         Some(body)
     }
 
@@ -121,7 +135,7 @@ impl RequestBody {
 
     /// Whether there is nothing to send after the request head.
     pub(crate) fn is_empty(&self) -> bool {
-        self.buffered.is_empty() && matches!(self.ended, Some(None))
+        self.buffered.is_empty() && matches!(self.ended, Some(End { trailers: None }))
     }
 
     /// Whether everything read so far can be sent again.
@@ -155,7 +169,7 @@ impl RequestBody {
             }
             match client.read(timeout).await.map_err(AttemptError::Client)? {
                 BodyChunk::Data(data) => self.buffer(&data),
-                BodyChunk::Trailers(_) | BodyChunk::End => self.ended = Some(None),
+                BodyChunk::Trailers(_) | BodyChunk::End => self.ended = Some(End::default()),
             }
         }
         if self.buffered_bytes > MAX_UPGRADE_BODY {
@@ -164,8 +178,8 @@ impl RequestBody {
         Ok(self.buffered.clone())
     }
 
-    /// Sends the body, then waits for a disconnect. Returns only if the client disconnects or times out. If the
-    /// upstream stops reading, its response reports the cause.
+    /// Sends the body, unless the request head has ended the stream, and then waits for a disconnect. Returns only if
+    /// the client disconnects or times out. If the upstream stops reading, its response reports the cause.
     pub(super) async fn send(
         &mut self,
         client: &Client,
@@ -203,6 +217,7 @@ impl RequestBody {
                 return Ok(());
             }
         }
+
         while self.ended.is_none() && self.transformed.is_some() {
             let data = Box::pin(self.read_transformed(client, idle_timeout)).await?;
             progress.touch();
@@ -210,17 +225,19 @@ impl RequestBody {
                 return Ok(());
             }
         }
+
         while self.ended.is_none() {
             let chunk = client.read(idle_timeout).await.map_err(AttemptError::Client)?;
             let Some(data) = self.data(chunk) else { break };
             progress.touch();
-            let small = data.len() < SMALL_CHUNK;
+            let was_small = data.len() < SMALL_CHUNK;
             let data = self.coalesce(client, data)?;
-            let joined = small && data.len() >= SMALL_CHUNK;
+            let was_coalesced = was_small && data.len() >= SMALL_CHUNK;
             self.buffer(&data);
+
             let end = self.ended.is_none() && client.body_ended();
             if end {
-                self.ended = Some(None);
+                self.ended = Some(End::default());
             }
             if !self.send_chunk(client, stream, progress, data, end).await? {
                 return Ok(());
@@ -229,25 +246,34 @@ impl RequestBody {
             if end {
                 return Ok(());
             }
-            if joined {
+            if was_coalesced {
                 // Coalescing single bytes takes thousands of reads and more may be ready, so let other tasks run.
                 yield_now().await;
             }
         }
+
         progress.touch();
-        if let Some(Some(trailers)) = &mut self.ended {
-            aliases::remove_trailers(trailers, &self.forbidden_trailers);
-        }
-        // If the upstream stopped reading, its response reports the cause.
-        let _ = match self.ended.as_ref().and_then(Option::as_ref).filter(|trailers| !trailers.is_empty()) {
-            Some(trailers) => stream.trailers(trailers.clone()),
-            None => stream.finish(),
-        };
+        self.send_end(stream);
         Ok(())
     }
 
-    /// Like [`send_filtered`], but fails if the client disconnects while the chunk is stalled. The rest of its body may
-    /// be in the socket's buffer, and would otherwise reach the service after an outage.
+    /// Ends the upstream's stream, with the trailers that the service may see.
+    fn send_end(&mut self, stream: &mut Sender) {
+        if let Some(End { trailers: Some(trailers) }) = &mut self.ended {
+            aliases::remove_trailers(trailers, &self.forbidden_trailers);
+        }
+        // If the upstream stopped reading, its response reports the cause.
+        let _ = match &self.ended {
+            Some(End { trailers: Some(trailers) }) if !trailers.is_empty() => {
+                stream.trailers(trailers.clone())
+            }
+            _ => stream.finish(),
+        };
+    }
+
+    /// Sends a chunk, and returns `false` if the upstream has stopped reading. Fails if the client disconnects while
+    /// the chunk is stalled. The rest of its body may be in the socket's buffer, and would otherwise reach the service
+    /// after an outage.
     async fn send_chunk(
         &mut self,
         client: &Client,
@@ -267,7 +293,7 @@ impl RequestBody {
         }
     }
 
-    /// Makes one step with a transformed body. Returns its output, which may be empty. Cancel safe.
+    /// Advances a transformed body by one step, and returns its output, which may be empty. It is cancel safe.
     async fn read_transformed(
         &mut self,
         client: &Client,
@@ -283,11 +309,12 @@ impl RequestBody {
             }
             _ => AttemptError::Client(error),
         })?;
-        let (data, mut ended) = body.take();
-        if let Some(Some(trailers)) = &mut ended {
+
+        let (data, ended) = body.take();
+        self.ended = ended.map(|trailers| End { trailers });
+        if let Some(End { trailers: Some(trailers) }) = &mut self.ended {
             headers::strip_trailers(trailers);
         }
-        self.ended = ended;
         self.buffer(&data);
         Ok(data)
     }
@@ -315,13 +342,14 @@ impl RequestBody {
             BodyChunk::Trailers(mut trailers) => {
                 headers::strip_trailers(&mut trailers);
                 remove_identity(&mut trailers);
-                self.ended = Some(Some(trailers));
+                self.ended = Some(End { trailers: Some(trailers) });
             }
-            BodyChunk::End => self.ended = Some(None),
+            BodyChunk::End => self.ended = Some(End::default()),
         }
         None
     }
 
+    /// Adds a chunk to the replay buffer, or gives the buffer up if the body has outgrown it.
     fn buffer(&mut self, data: &Bytes) {
         self.buffered_bytes += data.len();
         if self.overflowed || self.buffered_bytes > MAX_RETRY_BUFFER {
@@ -349,25 +377,30 @@ impl RequestBody {
                 self.buffer(&data);
             }
         }
-        // A retry may have left the body behind.
+        // A retry without the body has not read it, although `ended` is set.
         if self.shared.is_some() { Box::pin(skip_rest(client)).await } else { Ok(()) }
     }
 
-    /// Transforms only what a retry could use. A plugin may also have ended the body before the client has.
+    /// Discards a transformed body, and transforms only as much of it as a retry could use. A plugin may also have
+    /// ended the body before the client has.
     async fn discard_transformed(&mut self, client: &Client) -> Result<(), AttemptError> {
         while self.ended.is_none() && !self.overflowed {
             self.read_transformed(client, None).await?;
         }
-        self.ended.get_or_insert(None);
+        self.ended.get_or_insert_default();
         self.emptied = self.transformed.take().map(|(body, _)| body);
         skip_rest(client).await
     }
 }
 
+/// Reads and drops whatever the client has yet to send.
 async fn skip_rest(client: &Client) -> Result<(), AttemptError> {
-    while !client.body_ended()
-        && matches!(client.read(None).await.map_err(AttemptError::Client)?, BodyChunk::Data(_))
-    {}
+    while !client.body_ended() {
+        let chunk = client.read(None).await.map_err(AttemptError::Client)?;
+        if !matches!(chunk, BodyChunk::Data(_)) {
+            break;
+        }
+    }
     Ok(())
 }
 
@@ -404,7 +437,7 @@ mod tests {
     /// A trickled body must not cost a `Bytes` (32 bytes) per byte.
     #[test]
     fn single_bytes_are_buffered_in_few_chunks() {
-        let mut upload = RequestBody::new(false);
+        let mut upload = RequestBody::unread();
         let body: Vec<u8> = (0..MAX_RETRY_BUFFER).map(|n| n as u8).collect();
         for byte in body.chunks(1) {
             upload.buffer(&Bytes::copy_from_slice(byte));

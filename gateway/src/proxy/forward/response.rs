@@ -1,4 +1,4 @@
-//! Relay of an upstream's response to the client.
+//! The relay of an upstream's response to the client.
 
 use bytes::Bytes;
 use http::{HeaderMap, Method, Response};
@@ -33,21 +33,26 @@ pub(super) async fn relay(
             attempt.ctx.allow_retries(attempt.client, &attempt.gateway.phase);
         }
     }
+
     let mut body = ResponseBody::new(body, attempt.ctx.body_filters(Body::Response));
     if grpc::may_stay_open(&head.headers) {
         attempt.release_permits();
         activity::mark_if_subscription(&attempt.session.req_header().method, &head.headers);
     }
     note_remote_agent(attempt, &head.headers);
+
     let mut head = ResponseHeader::from(downstream_response(head).map_err(AttemptError::fatal)?);
     let page = attempt.gateway.snapshot.pages.of_agent(&head, &attempt.session.req_header().headers);
     let has_hooks = attempt.ctx.current.plugins.as_ref().is_some_and(|plugins| plugins.wants_response());
     let is_restored = head.extensions.get::<Restored>().is_some();
+
+    // Most responses need no edit of their body, so that path is boxed.
     if page.is_some() || is_restored || has_hooks || attempt.ctx.compression().is_some() {
         body = Box::pin(edit(attempt, &mut head, body, page)).await?;
     } else {
         filter_head(attempt, &mut head).await?;
     }
+
     let ended = body.is_ended();
     attempt.client.queue_head(head, ended).map_err(AttemptError::Client)?;
     copy_body(attempt, body, ended).await
@@ -82,11 +87,14 @@ async fn edit(
     if let Some(restored) = &restored {
         body = ResponseBody::complete(restored.body.clone());
     }
+
+    // The plugins' response hooks reach the body through the context.
     let upstream_status = head.status;
     attempt.ctx.response = Some(Box::new(body));
     let filtered = filter_head(attempt, head).await;
     let mut body = *attempt.ctx.response.take().ok_or(AttemptError::fatal(Failure::Internal))?;
     filtered?;
+
     // A service's own error reaches the client as the service has written it.
     if restored.is_some() || head.status != upstream_status {
         let message = restored.as_ref().map(|restored| restored.message.as_str());
@@ -104,6 +112,7 @@ async fn edit(
         plugins.add_observer(body.chain());
     }
     let request = attempt.session.req_header();
+
     let metrics = &attempt.gateway.metrics;
     let length = compress::declared_length(&head.headers);
     if let Some(encoder) = compress::negotiate(attempt.ctx, request, head, body.is_ended(), metrics) {

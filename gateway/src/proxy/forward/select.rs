@@ -53,6 +53,7 @@ pub(super) async fn select_upstream(
     {
         boxed(|| gateway.router.prepare_claim(route, claim)).await;
     }
+
     let criteria = Criteria {
         excluded: &ctx.current.upstreams.excluded,
         repeatable: ctx.repeatable,
@@ -64,37 +65,48 @@ pub(super) async fn select_upstream(
     let now = Instant::now();
     ctx.attempt_started = Some(now);
     ctx.queued += now - start;
-    let Some(upstream) = selected? else {
-        if gateway.router.owners.has_changed(&route.endpoint, ctx.generation) {
-            let is_closed = gateway.router.owners.is_closed(&route.endpoint);
-            return Err(if is_closed { Failure::PolicyUnavailable } else { Failure::NoUpstream });
+
+    let Some(upstream) = selected? else { return Err(explain_no_upstream(gateway, ctx, route)) };
+    record_selection(gateway, ctx, route, &upstream);
+    Ok(upstream)
+}
+
+/// Returns the failure for a request that has found no upstream, and notes for how long the endpoint has had none.
+fn explain_no_upstream(gateway: &Gateway, ctx: &mut RequestContext, route: &RouteId) -> Failure {
+    if gateway.router.owners.has_changed(&route.endpoint, ctx.generation) {
+        let is_closed = gateway.router.owners.is_closed(&route.endpoint);
+        return if is_closed { Failure::PolicyUnavailable } else { Failure::NoUpstream };
+    }
+    if let Some(chosen) = ctx.current.chosen_agent
+        && chosen.is_strict
+        && !gateway.router.has_agent(route, ctx.current.upstreams.claim(), chosen)
+    {
+        if let Err(failure) = gateway.router.check_protocol(route) {
+            return failure;
         }
-        if let Some(chosen) = ctx.current.chosen_agent
-            && chosen.is_strict
-            && !gateway.router.has_agent(route, ctx.current.upstreams.claim(), chosen)
-        {
-            gateway.router.check_protocol(route)?;
-            return Err(if gateway.is_draining() { Failure::Draining } else { Failure::NoUpstream });
-        }
-        let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.current.upstreams);
-        ctx.current.gone = gone;
-        // Below a lost wildcard, the client chooses the name.
-        if gone.is_some() && gateway.router.has_served(&route.endpoint) {
-            ctx.current
-                .endpoint_metrics
-                .get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
-        }
-        // A draining node has sent its agents to other nodes.
-        let moved =
-            matches!(failure, Failure::NoUpstream | Failure::NodeUnreachable) && gateway.is_draining();
-        return Err(if moved { Failure::Draining } else { failure });
-    };
+        return if gateway.is_draining() { Failure::Draining } else { Failure::NoUpstream };
+    }
+
+    let (failure, gone) = gateway.router.no_upstream_reason(route, &ctx.current.upstreams);
+    ctx.current.gone = gone;
+    // Only a listener's exact name gets metrics. Below a lost wildcard, the client could choose any name.
+    if gone.is_some() && gateway.router.has_served(&route.endpoint) {
+        ctx.current.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
+    }
+    // A draining node has sent its agents to other nodes.
+    let moved = matches!(failure, Failure::NoUpstream | Failure::NodeUnreachable) && gateway.is_draining();
+    if moved { Failure::Draining } else { failure }
+}
+
+/// Counts the selected upstream in the metrics, and remembers its agent for later attempts.
+fn record_selection(gateway: &Gateway, ctx: &mut RequestContext, route: &RouteId, upstream: &InFlight) {
     ctx.current.endpoint_metrics.get_or_insert_with(|| gateway.metrics.endpoints.enter(&route.endpoint));
     if let Some(reroutes) = &mut ctx.reroutes
-        && let Some(key) = gateway.router.agent_of(route, &upstream)
+        && let Some(key) = gateway.router.agent_of(route, upstream)
     {
         reroutes.note_agent(&route.endpoint, key);
     }
+
     let metrics = &gateway.metrics.proxy;
     if ctx.current.upstreams.count > 0 {
         metrics.retries.inc();
@@ -106,5 +118,4 @@ pub(super) async fn select_upstream(
     if upstream.through().is_some() {
         metrics.detours.inc();
     }
-    Ok(upstream)
 }

@@ -21,6 +21,7 @@ use crate::route::retry::{FailurePoint, MAX_ATTEMPTS};
 use crate::route::transport::{Abort as _, PendingResponse, RequestSender, StreamError};
 use crate::route::{Kind, fits_retry_buffer};
 
+/// Sends the request to the attempt's upstream, and relays the response.
 pub(super) async fn run(
     attempt: &mut Attempt<'_>,
     sender: Result<RequestSender, StreamError>,
@@ -35,18 +36,22 @@ pub(super) async fn run(
     let filtered = attempt.gateway.upstream_request_filter(attempt.session, &mut head, attempt.ctx).await;
     filtered.map_err(AttemptError::filter)?;
     let mut head = request::Parts::from(head);
-    if let Some(guard) = attempt.upstream.policy().cloned()
-        && !Box::pin(last_hop::admit(attempt, &guard, &mut head.headers)).await?
-    {
-        return Ok(());
+
+    if let Some(guard) = attempt.upstream.policy().cloned() {
+        let verdict = Box::pin(last_hop::admit(attempt, &guard, &mut head.headers)).await?;
+        if let last_hop::Verdict::Responded = verdict {
+            return Ok(());
+        }
     }
     add_hop_headers(attempt, &mut head, span).map_err(|failure| match failure {
+        // Another upstream's listener may allow the destination.
         Failure::DestinationNotAllowed if attempt.has_alternative() => {
             AttemptError::Upstream(FailurePoint::NothingSent, failure)
         }
         _ => AttemptError::fatal(failure),
     })?;
     password::add_for_listener(attempt, &mut head.headers);
+
     let request = Request::from_parts(head, ());
     if attempt.ctx.head.upgrade.is_some() {
         return Box::pin(send_upgrade(attempt, sender, request, body)).await;
@@ -130,6 +135,8 @@ async fn exchange(
 ) -> Result<(), AttemptError> {
     let progress = Progress::default();
     let headers = &attempt.session.req_header().headers;
+
+    // The response timeout must not run while the tunnel itself delays an upload that is large or of unknown length.
     if !end_stream
         && !fits_retry_buffer(headers)
         && let Some(transfer) = stream.transfer()
@@ -137,6 +144,7 @@ async fn exchange(
         transfer.set_length(piko_wire::framing::content_length(headers).ok().flatten().unwrap_or_default());
         progress.follow(&transfer);
     }
+
     let result = {
         let read_timeout = attempt.gateway.timeouts.request_body;
         // Each attempt sends the body from its start.
@@ -150,6 +158,8 @@ async fn exchange(
         });
         duplex::run(client, shared, upload, download).await
     };
+
+    // The reset tells a relaying node to count the timeout against the service.
     if matches!(result, Err(AttemptError::Upstream(_, Failure::Timeout))) && attempt.counts_timeouts() {
         stream.time_out();
     }

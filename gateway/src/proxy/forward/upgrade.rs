@@ -1,9 +1,10 @@
-//! Forwarding of WebSockets, other upgrades and TCP connections: the handshake, then a bidirectional copy.
+//! The forwarding of WebSockets, other upgrades and TCP connections: the handshake, then a bidirectional copy.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use http::{HeaderValue, Response, StatusCode, header};
 use piko_policy::{Body, Failure};
 use piko_tunnel::handshake;
@@ -32,9 +33,9 @@ use crate::proxy::body::response::{Next, ResponseBody};
 use crate::route::retry::FailurePoint;
 use crate::route::transport::PendingResponse;
 
-/// Idle timeout of a half-closed WebSocket, enough for the closing handshake (RFC 6455, section 7).
+/// The idle timeout of a half-closed WebSocket, which is enough for the closing handshake (RFC 6455, section 7).
 const LINGER: Duration = Duration::from_secs(10);
-/// Idle timeout of any other half-closed connection. It is long, because a command's output may outlive its input.
+/// The idle timeout of any other half-closed connection. It is long, because a command's output may outlive its input.
 const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Waits for the upstream to accept the upgrade, then copies bytes. Any other response is returned as
@@ -64,6 +65,7 @@ pub(crate) async fn run(
         upstream_response = attempt.response_head(response, &progress) => upstream_response?,
         disconnected = sending => return Err(AttemptError::Client(disconnected)),
     };
+
     let Some((protocol, accept)) = accepted_protocol(attempt, upgrade, &upstream_response) else {
         return Err(AttemptError::Declined(FailurePoint::ResponseStarted, upstream_response.into()));
     };
@@ -72,6 +74,7 @@ pub(crate) async fn run(
         // The service would read the new protocol's bytes as the rest of the request body.
         return Err(AttemptError::fatal(Failure::BadResponse));
     }
+
     note_remote_agent(attempt, &parts.headers);
     let mut head = ResponseHeader::from(switching_protocols(parts, protocol, accept));
     filter_head(attempt, &mut head).await?;
@@ -79,6 +82,7 @@ pub(crate) async fn run(
         // A plugin rejected the upgrade that the service accepted.
         return Err(AttemptError::fatal(Failure::Plugin));
     }
+
     // A connection's lifetime does not reflect the load on the service.
     attempt.release_permits();
     let client = attempt.client;
@@ -122,69 +126,15 @@ async fn splice(
     mark_long_lived();
     let client = attempt.client;
     let activity = Progress::default();
-    let up = async {
-        let mut filters = attempt.ctx.body_filters(Body::Upgraded);
-        let mut already_sent = attempt.early_bytes.load(Relaxed);
-        loop {
-            match client.read(None).await.map_err(AttemptError::Client)? {
-                BodyChunk::Data(mut data) => {
-                    already_sent -= data.split_to(already_sent.min(data.len())).len();
-                    activity.touch();
-                    if !send_filtered(&mut filters, &mut stream, &activity, data, false).await? {
-                        // The download direction reports how the upstream ended.
-                        return Ok(());
-                    }
-                }
-                BodyChunk::Trailers(_) | BodyChunk::End => {
-                    // This fails only if the stream has already ended.
-                    let _ = stream.finish();
-                    return Ok(());
-                }
-            }
-        }
-    };
     // A close frame would corrupt any other protocol.
     let is_websocket = match upgrade {
         Upgrade::Tcp(_, encoding) => *encoding == TcpEncoding::WebSocket,
         Upgrade::Service(protocols) => headers::has_token(protocols, "websocket"),
     };
-    let down = async {
-        let mut frames = Frames::default();
-        loop {
-            let next = tokio::select! {
-                biased;
-                // A close frame can only be sent between frames. Other protocols are aborted at the shutdown deadline.
-                () = attempt.gateway.close_websockets.cancelled(), if is_websocket && frames.at_boundary() => None,
-                next = body.next() => Some(next),
-            };
-            let (data, end) = match next {
-                Some(Ok(Next::Data(data, end))) => (data, end),
-                Some(Ok(Next::End(_))) => break,
-                interrupted => {
-                    if is_websocket && frames.at_boundary() {
-                        write_to_client(client, GOING_AWAY).await?;
-                        // A TCP reset could discard the frame.
-                        client.close_write().await;
-                    }
-                    match interrupted {
-                        Some(Err(error)) if !frames.is_closed() => return Err(AttemptError::body(&error)),
-                        _ => break,
-                    }
-                }
-            };
-            activity.touch();
-            if is_websocket {
-                frames.pass(&data);
-            }
-            write_to_client(client, data).await?;
-            if end {
-                break;
-            }
-        }
-        client.close_write().await;
-        Ok(())
-    };
-    tokio::pin!(up, down);
+    let mut up = pin!(copy_to_upstream(attempt, &mut stream, &activity));
+    let mut down = pin!(copy_to_client(attempt, &mut body, &activity, is_websocket));
+
+    // The result is `None` after an idle timeout, and for a stranded flow.
     let idle_timeout = Some(if is_websocket { LINGER } else { HALF_CLOSED_TIMEOUT });
     let ended = tokio::select! {
         () = attempt.stranded(), if attempt.ctx.head.is_udp_flow() => None,
@@ -209,16 +159,93 @@ async fn splice(
             failed => Some(failed),
         },
     };
+
     attempt.transport.line().mark_undelivered();
     if !matches!(ended, Some(Ok(()))) {
         // Let the last forwarded bytes flush before the stream is reset.
         sleep(FLUSH_DELAY).await;
     }
-    // A timeout or a stranded flow is not a request failure, but the client must not see it as a clean close.
-    ended.unwrap_or_else(|| {
+    let Some(result) = ended else {
+        // A timeout or a stranded flow is not a request failure, but the client must not see it as a clean close.
         client.cancel();
-        Ok(())
-    })
+        return Ok(());
+    };
+    result
+}
+
+/// Copies the client's bytes until the client closes its direction, or the upstream stops reading.
+async fn copy_to_upstream(
+    attempt: &Attempt<'_>,
+    stream: &mut Sender,
+    activity: &Progress,
+) -> Result<(), AttemptError> {
+    let mut filters = attempt.ctx.body_filters(Body::Upgraded);
+    // Early data was only peeked at, so it is read again here and must be skipped.
+    let mut already_sent = attempt.early_bytes.load(Relaxed);
+    loop {
+        match attempt.client.read(None).await.map_err(AttemptError::Client)? {
+            BodyChunk::Data(mut data) => {
+                let skipped = already_sent.min(data.len());
+                data.advance(skipped);
+                already_sent -= skipped;
+                activity.touch();
+                if !send_filtered(&mut filters, stream, activity, data, false).await? {
+                    // The download direction reports how the upstream ended.
+                    return Ok(());
+                }
+            }
+            BodyChunk::Trailers(_) | BodyChunk::End => {
+                // This fails only if the stream has already ended.
+                let _ = stream.finish();
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Copies the upstream's bytes until they end, or until the node closes a WebSocket because it shuts down.
+async fn copy_to_client(
+    attempt: &Attempt<'_>,
+    body: &mut ResponseBody,
+    activity: &Progress,
+    is_websocket: bool,
+) -> Result<(), AttemptError> {
+    let client = attempt.client;
+    let mut frames = Frames::default();
+    loop {
+        let next = tokio::select! {
+            biased;
+            // A close frame can only be sent between frames. Other protocols are aborted at the shutdown deadline.
+            () = attempt.gateway.close_websockets.cancelled(), if is_websocket && frames.at_boundary() => None,
+            next = body.next() => Some(next),
+        };
+        let (data, end) = match next {
+            Some(Ok(Next::Data { data, end })) => (data, end),
+            Some(Ok(Next::End(_))) => break,
+            interrupted => {
+                if is_websocket && frames.at_boundary() {
+                    write_to_client(client, GOING_AWAY).await?;
+                    // A TCP reset could discard the frame.
+                    client.close_write().await;
+                }
+                match interrupted {
+                    Some(Err(error)) if !frames.is_closed() => return Err(AttemptError::body(&error)),
+                    _ => break,
+                }
+            }
+        };
+
+        activity.touch();
+        if is_websocket {
+            frames.pass(&data);
+        }
+        write_to_client(client, data).await?;
+        if end {
+            break;
+        }
+    }
+    client.close_write().await;
+    Ok(())
 }
 
 /// Writes bytes to the client. The connection enforces the write timeout.

@@ -11,14 +11,15 @@ pub(crate) const GOING_AWAY: Bytes = Bytes::from_static(&[0x88, 0x02, 0x03, 0xe9
 /// The parser's position in the current frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Frames {
-    /// Between frames.
+    /// The stream is between frames.
     #[default]
     Boundary,
-    /// After the first byte; the length byte is next.
+    /// The first byte has passed, and the length byte is next.
     Length,
-    /// In an extended length: its remaining bytes, its value so far, and the size of the masking key that follows.
+    /// The parser is in an extended length, which has `length_left` more bytes and the value `length` so far. `mask` is
+    /// the size of the masking key that follows.
     ExtendedLength { length_left: u8, length: u64, mask: u8 },
-    /// In the masking key or the payload, with this many bytes remaining.
+    /// The parser is in the masking key or the payload, with this many bytes remaining.
     Payload(u64),
     /// A close frame has started; no frame may follow it (section 5.5.1).
     Closed,

@@ -1,7 +1,8 @@
-//! What the JSON body of an error repeats of its request, so that a typo can be told from a load balancer's fault.
+//! The parts of a request that the JSON body of its error repeats, so that a client can tell its own typo from a load
+//! balancer's fault.
 //!
-//! It has only what has arrived with the request. A tenant, the endpoint behind a custom domain and the target of a route or
-//! a plugin stay private.
+//! The body repeats only what has arrived with the request. A tenant, the endpoint behind a custom domain and the
+//! target of a route or a plugin stay private.
 
 use piko_policy::{CustomDomains as _, Failure};
 use piko_wire::headers;
@@ -11,16 +12,23 @@ use crate::downstream::head::parse::Upgrade;
 use crate::proxy::context::RequestContext;
 use crate::snapshot::Snapshot;
 
-/// A longer host is no DNS name with a port (RFC 1035, section 2.3.4).
+/// The length of the longest DNS name with a port (RFC 1035, section 2.3.4).
 const MAX_HOST: usize = 260;
 
-/// The host and the endpoint, for an error that they may have caused.
-pub(super) fn seen<'a>(
+/// The host and the endpoint that an error response repeats.
+#[derive(Default)]
+pub(super) struct Echoed<'a> {
+    pub(super) host: Option<&'a str>,
+    pub(super) endpoint: Option<&'a str>,
+}
+
+/// Returns the host and the endpoint that the client named, if they may have caused the failure.
+pub(super) fn echoed<'a>(
     failure: Failure,
     snapshot: &Snapshot,
     request: &RequestHeader,
     ctx: &'a RequestContext,
-) -> (Option<&'a str>, Option<&'a str>) {
+) -> Echoed<'a> {
     let is_about_address = matches!(
         failure,
         Failure::MissingEndpoint
@@ -32,13 +40,15 @@ pub(super) fn seen<'a>(
             | Failure::Misdirected
     );
     if !is_about_address {
-        return (None, None);
+        return Echoed::default();
     }
+
     let host = ctx.head.host().filter(|host| host.len() <= MAX_HOST);
     let endpoint = ctx.current.endpoint.as_ref().map(|key| key.endpoint.as_str());
-    (host, endpoint.filter(|name| is_named_by_client(name, snapshot, request, ctx)))
+    Echoed { host, endpoint: endpoint.filter(|name| is_named_by_client(name, snapshot, request, ctx)) }
 }
 
+/// Whether the client has spelled out the endpoint `name`: as the one it dials, in `x-piko-endpoint` or in its host.
 fn is_named_by_client(
     name: &str,
     snapshot: &Snapshot,

@@ -1,7 +1,7 @@
 //! The responses that this node sends in place of a service's.
 //!
-//! [`for_failure`] builds the [`LocalReply`] for an error, with the details that [`error_fields`] selects. [`send`] takes
-//! any local reply, also a policy's or a plugin's, through the response filters to the client.
+//! [`for_failure`] builds the [`LocalReply`] for an error, with the details that [`error_fields`] selects. [`send`]
+//! takes any local reply, also a policy's or a plugin's, through the response filters to the client.
 
 mod error_fields;
 
@@ -13,6 +13,7 @@ use piko_wire::headers;
 use pingora_error::Result;
 use pingora_proxy::Session;
 
+use self::error_fields::Echoed;
 use super::context::RequestContext;
 use super::filter::{compress, request_id, wasm};
 use super::gateway::Gateway;
@@ -20,7 +21,7 @@ use super::local_reply::{self, LocalReply};
 use super::{agent_token, distrust, grpc_error};
 use crate::downstream::client::Client;
 
-/// The node's error response, before any conversion for a gRPC client.
+/// Builds the node's error response, before any conversion for a gRPC client.
 pub(super) fn for_failure(
     gateway: &Gateway,
     failure: Failure,
@@ -34,13 +35,15 @@ pub(super) fn for_failure(
         reply.message = "endpoint serves only UDP datagrams";
     }
     let request = session.req_header();
+
     let mut hint = distrust::hint(failure, ctx);
     let mut agent_url = None;
     if ctx.has_agent_token {
         hint = Some("this address is for clients, and the request has an agent's token".to_owned());
         agent_url = agent_token::agent_url(&gateway.snapshot, ctx.head.host().unwrap_or_default());
     }
-    let (host, endpoint) = error_fields::seen(failure, &gateway.snapshot, request, ctx);
+
+    let Echoed { host, endpoint } = error_fields::echoed(failure, &gateway.snapshot, request, ctx);
     let fields = BodyFields {
         gone: ctx.current.gone,
         host,
@@ -52,7 +55,7 @@ pub(super) fn for_failure(
     local_reply::for_failure(&reply, fields, request, &gateway.snapshot.pages)
 }
 
-/// Sends a response that this node generated.
+/// Sends a response that this node generated. It passes the plugins, the policies' edits and compression first.
 pub(super) async fn send(
     gateway: &Gateway,
     session: &mut Session,
@@ -63,6 +66,7 @@ pub(super) async fn send(
     if chain.is_some() && !reply.has_passed_plugins {
         Box::pin(wasm::local::run(chain, session, ctx, &mut reply)).await;
     }
+
     let LocalReply { mut head, mut body, message, .. } = reply;
     let request = session.req_header();
     request_id::echo(gateway.config().request_id, request, &mut head)?;
@@ -72,6 +76,7 @@ pub(super) async fn send(
     if let Some(state) = &ctx.current.policy {
         state.edit_response(&request.headers, &mut head)?;
     }
+
     if grpc_error::convert(&mut head, &body, message, request, &ctx.current) {
         body.clear();
     }
@@ -82,6 +87,7 @@ pub(super) async fn send(
         body = stream.take_data();
         head.insert_header(http::header::CONTENT_LENGTH, body.len())?;
     }
+
     // A response to HEAD has no body (RFC 9110, section 9.3.2), and HTTP/2 clients enforce that.
     let empty = body.is_empty() || session.req_header().method == Method::HEAD;
     let client = Client::of(&session.downstream_session)?;

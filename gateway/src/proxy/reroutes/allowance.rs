@@ -1,4 +1,4 @@
-//! What `request.retry` may do while a response hook runs beside the upload.
+//! The rules for `request.retry`, which a response hook may call while the upload is still running.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,17 +11,18 @@ use super::checkpoint::SavedRequest;
 use crate::downstream::client::Client;
 use crate::runtime::phase::Phase;
 
-/// What the upload shares with the response hooks.
+/// The state that the upload shares with the response hooks.
 #[derive(Default)]
 pub(in crate::proxy) struct Upload {
-    /// The replay buffer lacks a part of what has been read.
+    /// Whether the replay buffer lacks a part of what has been read.
     pub(in crate::proxy) has_overflowed: AtomicBool,
-    /// A plugin decides on a retry, for which the buffer must stay as it is.
+    /// Whether a plugin is deciding on a retry, for which the replay buffer must stay as it is.
     pub(in crate::proxy) is_paused: AtomicBool,
 }
 
 /// The permission to retry one response.
 pub(in crate::proxy) struct Allowance {
+    /// The position of each plugin that may retry, and the condition for replaying its checkpoint's body.
     retriers: Vec<(usize, Replay)>,
     upload: Arc<Upload>,
     client: Client,

@@ -1,7 +1,7 @@
 //! The request body as it was at each checkpoint.
 //!
-//! The client sends its body once, so all attempts work on one stream. A checkpoint gets a copy only when that stream is
-//! about to be edited or dropped.
+//! The client sends its body once, so all attempts work on one stream. A checkpoint gets a copy only when that stream
+//! is about to be edited or dropped.
 
 use std::sync::{Arc, Weak};
 
@@ -16,13 +16,11 @@ pub(in crate::proxy) struct SavedBody(Arc<Mutex<State>>);
 pub(in crate::proxy) struct SavedBodies(Vec<Weak<Mutex<State>>>);
 
 enum State {
-    /// No plugin has edited it since, so it is in the replay buffer if it fits.
+    /// No plugin has edited the body since the checkpoint, so it is in the replay buffer if it fits.
     Unedited,
-    /// This is the body before the first edit, when `read` was the client's read position.
-    Copied {
-        body: Box<BodyStream>,
-        read: usize,
-    },
+    /// The body was copied before its first edit, when the client's read position was `read`.
+    Copied { body: Box<BodyStream>, read: usize },
+    /// The body could not be copied before it was edited or dropped.
     Lost,
 }
 
@@ -30,6 +28,7 @@ enum State {
 #[derive(Clone, Copy)]
 pub(in crate::proxy) enum Replay {
     Always,
+    /// The replay buffer must still hold everything that has been read.
     WhileBuffered,
     /// The client's read position must not be beyond this, since the rest has passed a later plugin's edit.
     WhileRead(usize),
@@ -58,8 +57,8 @@ impl SavedBodies {
         }
     }
 
-    /// The whole body for an attempt from the checkpoint that has `saved` it, or `None` if a part of it is gone. `present`
-    /// is the body of the previous attempt, if that is still whole.
+    /// Returns the whole body for an attempt from the checkpoint that has `saved` it, or `None` if a part of it is
+    /// gone. `present` is the body of the previous attempt, if that is still whole.
     pub(in crate::proxy) fn restore(
         &self,
         saved: &SavedBody,
@@ -93,6 +92,8 @@ impl SavedBody {
 }
 
 impl Replay {
+    /// Whether the condition holds. `is_buffered` is whether the replay buffer has everything that was read, and `read`
+    /// is the client's read position.
     pub(in crate::proxy) fn is_possible(self, is_buffered: bool, read: usize) -> bool {
         match self {
             Replay::Always => true,

@@ -7,9 +7,9 @@ use super::body::SavedBody;
 use crate::downstream::head::parse::ParsedHead;
 use crate::proxy::admitted::Identified;
 
-/// Everything that admission goes on from, apart from the plugins' state and the header edits.
+/// Everything that admission resumes from, apart from the plugins' state and the header edits.
 pub(in crate::proxy) struct SavedRequest {
-    /// It has the client's own headers.
+    /// The request head, with the client's own headers.
     pub(in crate::proxy) request: RequestHeader,
     pub(in crate::proxy) head: ParsedHead,
     pub(in crate::proxy) client: Identified,

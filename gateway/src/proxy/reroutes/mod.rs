@@ -1,4 +1,7 @@
-//! What outlasts the attempts of a request that can be retried or has fallbacks: its body, and the record of each attempt.
+//! The state that outlasts the attempts of a request that can be retried or has fallbacks.
+//!
+//! Start at [`Reroutes`], which records each attempt. A [`checkpoint`] is what the next attempt starts from, [`body`]
+//! keeps the request body for it, and [`allowance`] tells a response hook whether it may retry.
 
 pub(super) mod allowance;
 pub(super) mod body;
@@ -19,7 +22,7 @@ use crate::proxy::local_reply::LocalReply;
 /// The state that all attempts of a request share.
 #[derive(Default)]
 pub(in crate::proxy) struct Reroutes {
-    /// The request has passed a gateway before.
+    /// Whether the request has passed a gateway before.
     may_loop: bool,
     pub(in crate::proxy) bodies: SavedBodies,
     pub(in crate::proxy) upload: Arc<Upload>,
@@ -34,15 +37,24 @@ pub(in crate::proxy) struct Reroutes {
     skipped: String,
 }
 
-/// What the response of the present attempt has told, in case it is discarded.
+/// What later attempts need to know of the current attempt's response, in case it is discarded.
 #[derive(Default)]
 pub(in crate::proxy) struct LastResponse {
-    /// Its login cookies, which another node may have renewed.
+    /// The response's login cookies, which another node may have renewed.
     pub(in crate::proxy) cookies: Vec<HeaderValue>,
-    /// Whether it shows that the listener has accepted a password. This is `None` if it does not tell.
-    pub(in crate::proxy) has_password: Option<bool>,
+    pub(in crate::proxy) password: PasswordCheck,
     /// The node's error response, if it has passed `on-local-response` without a retry.
     pub(in crate::proxy) reply: Option<LocalReply>,
+}
+
+/// What a response shows about its listener's check of the client's password.
+#[derive(Default)]
+pub(in crate::proxy) enum PasswordCheck {
+    #[default]
+    Unknown,
+    Accepted,
+    /// A guard has denied the request, so no password was accepted.
+    Denied,
 }
 
 impl Reroutes {
@@ -55,12 +67,14 @@ impl Reroutes {
         self.may_loop && status == StatusCode::LOOP_DETECTED
     }
 
-    /// Saves what an upstream's response tells.
+    /// Saves what later attempts need to know of an upstream's response.
     pub(in crate::proxy) fn note_response(&mut self, status: StatusCode, response: &HeaderMap) {
-        self.last_response.has_password = if is_denial(status, response) {
-            Some(false)
+        self.last_response.password = if is_denial(status, response) {
+            PasswordCheck::Denied
+        } else if password::was_checked(response) {
+            PasswordCheck::Accepted
         } else {
-            password::was_checked(response).then_some(true)
+            PasswordCheck::Unknown
         };
         let cookies = response.get_all(header::SET_COOKIE).iter();
         self.last_response.cookies =
@@ -78,7 +92,7 @@ impl Reroutes {
         self.agents.iter().filter(|(tried, _)| tried == listener).map(|(_, key)| *key).collect()
     }
 
-    /// Records an attempt that is abandoned, after this many upstreams.
+    /// Records an abandoned attempt, which has tried `tries` upstreams.
     pub(in crate::proxy) fn note_attempt(&mut self, endpoint: &str, status: StatusCode, tries: usize) {
         let skipped = std::mem::take(&mut self.skipped);
         let _ = write!(self.history, "{endpoint}={} {skipped}", status.as_u16());
@@ -96,7 +110,7 @@ impl Reroutes {
         };
     }
 
-    /// Lists each endpoint in order, given the last one and its status.
+    /// Lists each attempt's endpoint and status for the access log, given those of the last attempt.
     pub(in crate::proxy) fn summary(&self, endpoint: Option<&EndpointKey>, status: u16) -> String {
         let Reroutes { history, skipped, .. } = self;
         let last = endpoint.map_or_else(|| "none".to_owned(), ToString::to_string);

@@ -27,6 +27,7 @@ pub(crate) fn start(traces: &Traces, session: &mut Session, ctx: &mut RequestCon
     head.insert_header(TRACEPARENT, traceparent)
 }
 
+/// Starts the child span for an attempt at `target`, if the request is traced.
 pub(crate) fn attempt(ctx: &RequestContext, target: &Target) -> Option<Recording> {
     let mut attempt = ctx.trace.as_ref()?.ask("tunnel");
     let (kind, id) = match target.kind() {
@@ -71,6 +72,7 @@ pub(crate) fn finish(
     trace.set("http.request.body.size", Some(session.body_bytes_read()));
     trace.set("http.response.body.size", Some(session.body_bytes_sent()));
     trace.set("piko.endpoint", ctx.current.endpoint.as_ref().map(EndpointKey::to_smolstr));
+
     if ctx.queued > Duration::ZERO {
         let waited = i64::try_from(ctx.queued.as_micros()).unwrap_or(i64::MAX);
         let attributes = vec![("piko.queued_us", piko_telemetry::traces::Value::Number(waited))];
@@ -79,6 +81,7 @@ pub(crate) fn finish(
     if let Some(first_byte) = ctx.current.first_byte {
         trace.event("answer began", first_byte, Vec::new());
     }
+
     // In OpenTelemetry, client errors do not fail a server span.
     if let Some(code) = failure
         && (status == 0 || status >= StatusCode::INTERNAL_SERVER_ERROR.as_u16())

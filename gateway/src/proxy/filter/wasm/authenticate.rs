@@ -16,7 +16,7 @@ use crate::plugins::LiveChain;
 /// The plugins of one attempt, while its policies are evaluated.
 pub(in crate::proxy) struct Authenticators<'a> {
     pub(in crate::proxy) chain: &'a LiveChain,
-    /// It is `None` until a plugin is needed. The request hooks go on from its state.
+    /// The plugins' state, which is `None` until a plugin is needed. The request hooks continue from it.
     pub(in crate::proxy) exchange: &'a mut Option<Box<Exchange>>,
     /// The last plugin that has denied the request or failed.
     pub(in crate::proxy) objector: Option<SmolStr>,
@@ -26,6 +26,7 @@ pub(in crate::proxy) struct Authenticators<'a> {
 }
 
 impl Authenticators<'_> {
+    /// Returns the plugins' state, and starts it on first use. Returns `None` if the node has no plugins.
     fn exchange(&mut self) -> Option<&mut Exchange> {
         if self.exchange.is_none() {
             *self.exchange = Some(Box::new(self.chain.current()?.start()));

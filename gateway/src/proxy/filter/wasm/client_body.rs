@@ -18,7 +18,7 @@ pub(super) struct ClientBody<'a> {
     session: &'a Session,
     ctx: &'a mut RequestContext,
     buffer: &'a mut Option<Box<BodyStream>>,
-    /// The reason why it could not be read.
+    /// The reason why the body could not be read.
     pub(super) failure: Option<Failure>,
 }
 
@@ -35,10 +35,11 @@ impl ReadBody for ClientBody<'_> {
     }
 
     async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
-        self.fill_from_client(max).await.map_err(|error| {
+        if let Err(error) = self.fill_from_client(max).await {
             self.failure = Some(Failure::of(&error));
-            BodyError::Unreadable
-        })
+            return Err(BodyError::Unreadable);
+        }
+        Ok(())
     }
 
     fn stream(&mut self) -> Option<&mut BodyStream> {
@@ -46,6 +47,7 @@ impl ReadBody for ClientBody<'_> {
     }
 
     fn before_edit(&mut self) {
+        // The stream must exist before a checkpoint can copy it.
         self.body();
         if let Some(reroutes) = &self.ctx.reroutes {
             match Client::of(&self.session.downstream_session) {
@@ -71,6 +73,7 @@ impl<'a> ClientBody<'a> {
         self.fill_from_client(max).await.map_err(|error| Failure::of(&error))
     }
 
+    /// Returns the stream that plugins see, and creates it on first use.
     fn body(&mut self) -> &mut BodyStream {
         let is_empty = matches!(self.ctx.head.body, Framing::Absent | Framing::Length(0));
         self.buffer.get_or_insert_with(|| {
@@ -88,6 +91,6 @@ impl<'a> ClientBody<'a> {
             client.send_continue(self.gateway.keep_alive, timeouts.write).await?;
         }
         let limit = self.ctx.current.policy.as_ref().and_then(|state| state.max_length());
-        fill_request(self.body(), &client, (max, limit), timeouts.request_body).await
+        fill_request(self.body(), &client, max, limit, timeouts.request_body).await
     }
 }

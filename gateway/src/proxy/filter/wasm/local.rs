@@ -14,15 +14,18 @@ use super::response::framed;
 use crate::proxy::context::RequestContext;
 use crate::proxy::local_reply::LocalReply;
 
-/// Runs `on-local-response`. `chain` is for a request that no plugin has kept.
+/// Runs `on-local-response`. If the request has no plugin state yet, the hooks start from `chain`.
 pub(crate) async fn run(
     chain: Option<Arc<Chain>>,
     session: &Session,
     ctx: &mut RequestContext,
     reply: &mut LocalReply,
 ) {
-    let start = || chain.map(|chain| Box::new(chain.start()));
-    let Some(mut exchange) = ctx.current.plugins.take().or_else(start) else { return };
+    let mut exchange = match (ctx.current.plugins.take(), chain) {
+        (Some(exchange), _) => exchange,
+        (None, Some(chain)) => Box::new(chain.start()),
+        (None, None) => return,
+    };
     let head = ResponseHead {
         status: reply.head.status,
         endpoint: Default::default(),
@@ -30,8 +33,9 @@ pub(crate) async fn run(
         headers: Arc::new(reply.head.headers.clone()),
     };
     let edited = exchange.on_local_response(|| rejected_head(session, ctx), head, reply.body.clone()).await;
+
     let (mut head, body) = framed(edited, reply.head.version);
-    // It is no longer the node's error, and must not reveal which one it was.
+    // A response with another status is no longer the node's error, and must not reveal which error it was.
     if head.status != reply.head.status {
         head.remove_header(&headers::ERROR);
         if let Some(state) = &mut ctx.current.policy {
@@ -54,6 +58,7 @@ fn rejected_head(session: &Session, ctx: &RequestContext) -> RequestHead {
     }
     piko_login::strip_cookies(&mut map);
     remove_identity(&mut map);
+
     let endpoint = ctx
         .current
         .endpoint

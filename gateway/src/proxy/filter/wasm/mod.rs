@@ -1,4 +1,8 @@
-//! WASM plugins: hands the request and response to the plugin chain and applies its verdicts.
+//! The bridge to the WASM plugins, which hands them the request and the response, and applies their verdicts.
+//!
+//! Start at [`request`], which runs the request hooks during admission. [`authenticate`] runs a plugin as a method of a
+//! policy, [`response`] runs the hooks for an upstream's response, and [`local`] those for the node's own. The other
+//! files convert heads, bodies and errors between the node's types and the plugin host's.
 
 pub(in crate::proxy) mod authenticate;
 mod client_body;
@@ -22,7 +26,8 @@ pub(crate) fn complete(
     response: Option<&ResponseHeader>,
     error: Option<&str>,
 ) {
-    if let Some(exchange) = ctx.current.plugins.take().filter(|exchange| exchange.wants_completion()) {
+    let Some(exchange) = ctx.current.plugins.take() else { return };
+    if exchange.wants_completion() {
         exchange.complete(Completion {
             status: response.map_or(0, |head| grpc_error::http_status(head).as_u16()),
             error: error.map(str::to_owned),

@@ -23,6 +23,7 @@ use crate::proxy::views::BorrowedHeaders;
 use crate::route::MAX_RETRY_BUFFER;
 use crate::route::preference::ChosenAgent;
 
+/// The largest declared length that fits the replay buffer.
 const MAX_REPLAYED: u64 = MAX_RETRY_BUFFER as u64;
 
 /// Runs the next plugins, up to a change that policies must check or to a checkpoint, and applies their verdict.
@@ -38,11 +39,13 @@ pub(in crate::proxy) async fn run(
         ctx.current.chosen_agent =
             exchange.upstream().map(|chosen| ChosenAgent::new(&chosen.id, chosen.is_strict));
     }
+
     let is_needed = matches!(progress, Ok(Progress::More)) || exchange.is_needed() || ctx.reroutes.is_some();
     ctx.current.plugins = is_needed.then(|| Box::new(exchange));
     progress
 }
 
+/// Does the work of [`run`], which keeps the plugins' state however this returns.
 async fn advance(
     gateway: &Gateway,
     exchange: &mut Exchange,
@@ -51,36 +54,30 @@ async fn advance(
     pending: &mut Pending,
 ) -> Result<Progress, Stop> {
     let name = pending.destination.as_ref().map(|destination| destination.endpoint.to_smolstr());
-    let is_permitted = match is_permitted(ctx, pending) {
-        Ok(is_permitted) => is_permitted,
-        Err(failure) => {
-            ctx.current.requested = name;
-            return Err(failure.into());
+    let may_withhold = enter_endpoint(exchange, name.as_ref(), ctx, pending)?.may_withhold();
+    if may_withhold {
+        let has_new_query = withhold(exchange, &mut ctx.current.edits, session, pending)?;
+        if has_new_query {
+            return Ok(Progress::More);
         }
-    };
-    let via = ctx.current.policy.as_ref().map_or(&[][..], |state| state.via());
-    let mut hooks = RequestHooks::new(exchange, &mut ctx.current.edits);
-    hooks.enter(name.as_ref(), via, is_permitted);
-    if let Some(state) = &ctx.current.policy {
-        hooks.waive(name.as_ref(), via, |plugin, endpoint| state.offers_plugin(plugin, endpoint));
     }
-    let may_withhold = hooks.may_withhold();
-    if may_withhold && withhold(exchange, &mut ctx.current.edits, session, pending)? {
-        return Ok(Progress::More);
-    }
+
     if exchange.next_plugin().is_none() {
         // WSGI servers read no body without a length, so a small one is transformed before it is sent.
         if let Framing::Length(declared) = ctx.head.body
             && pending.body.as_ref().is_some_and(|body| body.is_transformed())
             && let Some(max) = exchange.buffer_limit(declared)
-            && let Err(failure) =
-                Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(max)).await
         {
-            note_stop(exchange, name, ctx);
-            return Err(failure.into());
+            let prefetched =
+                Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(max)).await;
+            if let Err(failure) = prefetched {
+                note_stop(exchange, name, ctx);
+                return Err(failure.into());
+            }
         }
         return Ok(Progress::Done);
     }
+
     if ctx.current.checkpoints.is_due(exchange) {
         let saved = save(session, ctx, pending);
         ctx.current.checkpoints.save_for_retries(exchange, &ctx.current.edits, saved);
@@ -93,6 +90,7 @@ async fn advance(
         Box::pin(ClientBody::new(gateway, session, ctx, &mut pending.body).prefetch(MAX_RETRY_BUFFER))
             .await?;
     }
+
     let (outcome, body_failure) = call(gateway, exchange, session, ctx, pending, name.clone()).await;
     trace::plugins(ctx);
     let stop = match outcome {
@@ -104,8 +102,10 @@ async fn advance(
                 follow_choice(gateway, chosen, name.as_deref(), exchange, ctx, pending)?;
             }
             if let Some(rewrite) = rewrite {
-                apply(gateway, *rewrite, exchange, session, ctx, pending)?;
+                apply_rewrite(gateway, *rewrite, exchange, session, ctx, pending)?;
             }
+
+            // Another pass is skipped only if neither the policies nor the start of this function would have work.
             let is_done = !is_changed
                 && !may_withhold
                 && pending.body.is_none()
@@ -120,7 +120,30 @@ async fn advance(
     Err(stop)
 }
 
-/// Records the plugin that has ended the request, and the endpoint at which it has.
+/// Tells the plugins that the request is at the endpoint `name`, which decides which of them have to run.
+fn enter_endpoint<'a>(
+    exchange: &'a mut Exchange,
+    name: Option<&SmolStr>,
+    ctx: &'a mut RequestContext,
+    pending: &Pending,
+) -> Result<RequestHooks<'a>, Failure> {
+    let is_permitted = match is_permitted(ctx, pending) {
+        Ok(is_permitted) => is_permitted,
+        Err(failure) => {
+            ctx.current.requested = name.cloned();
+            return Err(failure);
+        }
+    };
+    let via = ctx.current.policy.as_ref().map_or(&[][..], |state| state.via());
+    let mut hooks = RequestHooks::new(exchange, &mut ctx.current.edits);
+    hooks.enter(name, via, is_permitted);
+    if let Some(state) = &ctx.current.policy {
+        hooks.waive(name, via, |plugin, endpoint| state.offers_plugin(plugin, endpoint));
+    }
+    Ok(hooks)
+}
+
+/// Records which plugin has ended the request, and at which endpoint.
 fn note_stop(exchange: &Exchange, endpoint: Option<SmolStr>, ctx: &mut RequestContext) {
     ctx.current.plugin = exchange.last().map(SmolStr::from);
     ctx.current.requested = endpoint;
@@ -176,7 +199,8 @@ fn is_permitted(ctx: &RequestContext, pending: &Pending) -> Result<bool, Failure
     }
 }
 
-/// A plugin may deny any request. It may serve one, as a cache does, only for an endpoint that the token permits.
+/// Turns a plugin's response into the end of admission. A plugin may deny any request. It may serve one, as a cache
+/// does, only for an endpoint that the token permits.
 fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext, pending: &Pending) -> Stop {
     ctx.current.endpoint = pending.destination.as_ref().map(|destination| destination.endpoint.clone());
     if response.status.as_u16() < 400
@@ -189,7 +213,7 @@ fn respond(response: LocalResponse, session: &Session, ctx: &mut RequestContext,
     Stop::Respond(Box::new(into_response(response)))
 }
 
-/// The node's part of a new checkpoint.
+/// Saves the node's part of a new checkpoint.
 fn save(session: &Session, ctx: &mut RequestContext, pending: &Pending) -> SavedRequest {
     let request = session.req_header();
     let reroutes = ctx.reroutes.get_or_insert_with(|| Box::new(Reroutes::new(&request.headers)));
@@ -223,7 +247,7 @@ pub(in crate::proxy) fn withhold(
     Ok(true)
 }
 
-/// Runs the hooks. Also returns the failure from reading the body, if any.
+/// Runs the request hooks. Returns their outcome, and the node's failure if it could not read the body for them.
 async fn call(
     gateway: &Gateway,
     exchange: &mut Exchange,
@@ -251,7 +275,8 @@ async fn call(
     (outcome, body_failure)
 }
 
-fn apply(
+/// Applies a plugin's new method, target and body, and takes a checkpoint for its fallbacks.
+fn apply_rewrite(
     gateway: &Gateway,
     rewrite: Rewrite,
     exchange: &Exchange,
@@ -286,7 +311,7 @@ fn apply(
     Ok(())
 }
 
-/// The destination of an endpoint that a plugin names.
+/// Resolves an endpoint that a plugin has named.
 pub(in crate::proxy) fn find(
     gateway: &Gateway,
     name: &str,
@@ -294,10 +319,12 @@ pub(in crate::proxy) fn find(
 ) -> Result<ResolvedEndpoint, Failure> {
     let key: EndpointKey = name.parse().map_err(|_| Failure::InvalidEndpoint)?;
     let destination = ResolvedEndpoint::named(&*gateway.router, &key);
-    check_name(&destination, ctx).map(|()| destination)
+    check_name(&destination, ctx)?;
+    Ok(destination)
 }
 
-/// Plugins see one name, so that must be no wildcard, nor a different part of one than the client's host names.
+/// Checks the endpoint of a request that plugins handle. They see only one name, so it must be neither a wildcard nor a
+/// different name under a wildcard than the client's host has.
 pub(in crate::proxy) fn check_name(
     destination: &ResolvedEndpoint,
     ctx: &RequestContext,

@@ -30,6 +30,7 @@ pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext)
     let mut body = ServiceBody { held: ctx.response.as_deref_mut(), failure: None };
     let edited = exchange.on_response(head, &mut body).await;
     let edited = edited.map_err(|error| body.failure.unwrap_or_else(|| failure(error)).into_error())?;
+
     let (head, replacement) = framed(edited, response.version);
     *response = head;
     if let Some(replacement) = replacement
@@ -40,7 +41,8 @@ pub(crate) async fn run(response: &mut ResponseHeader, ctx: &mut RequestContext)
     apply(exchange.response_edits(), response)
 }
 
-/// The head after the hooks, with the length of their replacement for the body, and that replacement.
+/// Splits the hooks' response into its head and their replacement for the body, if any. The head gets the length of
+/// that replacement.
 pub(super) fn framed(
     edited: piko_plugin_host::Response,
     version: Version,
@@ -79,10 +81,11 @@ pub(crate) fn apply(edits: &[Edit], response: &mut ResponseHeader) -> Result<()>
     Ok(())
 }
 
-/// The service's body.
+/// The service's response body, as plugins read it.
 struct ServiceBody<'a> {
-    /// An upgrade has no body.
+    /// The body, which the response to an upgrade lacks.
     held: Option<&'a mut ResponseBody>,
+    /// The reason why the body could not be read.
     failure: Option<Failure>,
 }
 
