@@ -1,4 +1,4 @@
-//! A worker's connection handler: dispatches by port, TLS server name and HTTP version.
+//! A worker's connection handler, which dispatches by port, TLS server name and HTTP version.
 
 use futures_util::future::BoxFuture;
 use piko_net::Reason;
@@ -20,14 +20,18 @@ use crate::runtime::phase::Phase;
 use crate::runtime::tls::Acceptor;
 use crate::upstream::AgentHandoff;
 
+/// What one worker needs to serve client connections.
 pub(super) struct App {
     pub(super) worker: WorkerProxy,
+    /// The signal to close every connection that has no request in flight.
     pub(super) close_idle: CancellationToken,
+    /// The signal to close the idle connections that have already served a request.
     pub(super) close_kept_alive: CancellationToken,
     pub(super) tls: Acceptor,
-    /// The same certificates without ALPN, for protocols other than HTTP.
+    /// An acceptor with the certificates of `tls` but without ALPN, for protocols other than HTTP.
     pub(super) raw_tls: Acceptor,
     pub(super) agents: AgentHandoff,
+    /// The signal that the proxy port has closed.
     pub(super) stopping: ShutdownWatch,
     pub(super) phase: watch::Receiver<Phase>,
     pub(super) port: Port,
@@ -41,6 +45,7 @@ impl App {
         if self.worker.load().snapshot.config.proxy.agent_host.is_empty() {
             self.hold(&accepted).await;
         }
+
         let has_other_names = {
             let snapshot = &self.worker.load().snapshot;
             !snapshot.config.proxy.agent_host.is_empty() || snapshot.reservations.load().has_tls_hosts()
@@ -49,6 +54,7 @@ impl App {
             let Some(http) = Box::pin(self.dispatch_by_name(accepted, &mut limits)).await else { return };
             accepted = http;
         }
+
         let Some(mut conn) = self.tls.open(accepted, limits).await else { return };
         let http2 = match conn::negotiated_http2(&conn) {
             Some(negotiated) => negotiated,
@@ -59,7 +65,7 @@ impl App {
             },
         };
         let client = self.tls.client(&conn);
-        // Boxed so that a connection only pays for the protocol it uses, and a silent client for neither.
+        // The future is boxed so that a connection pays only for the protocol it uses, and a silent client for neither.
         let serving: BoxFuture<'_, ()> = if http2 {
             let tasks = self.port.tasks().clone();
             Box::pin(h2::serve(
@@ -83,7 +89,7 @@ impl App {
         port: PublicPort,
         endpoint: &EndpointKey,
     ) {
-        // Shutdown waits for it as for a connection to the proxy port.
+        // Shutdown waits for this connection as it does for one to the proxy port.
         let _tracked = self.port.tasks().token();
         let Some((accepted, limits)) = self.prepare(accepted).await else { return };
         self.hold(&accepted).await;
@@ -97,25 +103,27 @@ impl App {
     /// timeouts.
     async fn hold(&self, accepted: &AcceptedConnection) {
         if self.worker.startup().hold().await {
+            // Setting the state again restarts its clock.
             let (state, _) = accepted.permit.state();
             accepted.permit.set(state);
         }
     }
 
-    /// Reads the PROXY protocol header, if one is expected.
+    /// Reads the PROXY protocol header, if one is expected. Returns the connection with its limits, or `None` if it
+    /// must be dropped.
     async fn prepare(&self, accepted: AcceptedConnection) -> Option<(AcceptedConnection, ConnLimits)> {
         let (limits, expects_proxy_header) = {
             let serving = self.worker.load();
             (serving.connections, serving.expects_proxy_header(accepted.from.ip()))
         };
-        // Boxed to keep this future small.
+        // The read is boxed to keep this future small.
         let accepted =
             if expects_proxy_header { Box::pin(accepted.read_proxy_header()).await? } else { accepted };
         Some((accepted, limits))
     }
 
-    /// Serves the connection if its server name is that of the agents or of a TCP endpoint. Returns it if it is for
-    /// HTTP.
+    /// Serves the connection if its server name is that of the agents or of a TCP endpoint. Returns the connection if
+    /// it is for HTTP instead, and deducts the time spent from the TLS timeout in `limits`.
     async fn dispatch_by_name(
         &self,
         accepted: AcceptedConnection,
@@ -128,6 +136,7 @@ impl App {
             return None;
         };
         limits.tls = limits.tls.saturating_sub(started.elapsed());
+
         let is_agent = hello.as_ref().is_some_and(|hello| {
             let agent_host = &self.worker.load().snapshot.config.proxy.agent_host;
             !agent_host.is_empty()
@@ -139,6 +148,7 @@ impl App {
             return None;
         }
         self.hold(&accepted).await;
+
         let Some(hello) = hello else { return Some(accepted) };
         let name = hello.server_name.as_str();
         let claim = {
@@ -153,6 +163,7 @@ impl App {
             }
             _ => return Some(accepted),
         };
+
         let client = self.raw_tls.client(&conn);
         let serving =
             Box::pin(raw::serve(conn, &endpoint, Entrance::ServerName(name), &self.worker, &self.stopping));
@@ -160,7 +171,8 @@ impl App {
         None
     }
 
-    /// Makes a connection end with the trust in its client certificate. One without a certificate pays nothing for that.
+    /// Ends a connection when its client certificate is no longer trusted. A connection without a certificate pays
+    /// nothing for that.
     fn while_trusted<'a>(
         &'a self,
         client: Option<VerifiedClient>,

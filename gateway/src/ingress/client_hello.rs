@@ -1,7 +1,7 @@
 //! The server name in a TLS ClientHello, read without consuming it.
 //!
-//! Only the framing is checked. With passthrough the service decides which versions and extensions it accepts, so the rules
-//! of rustls must not apply here.
+//! Only the framing is checked. With passthrough the service decides which versions and extensions it accepts, so the
+//! rules of rustls must not apply here.
 
 use std::io;
 
@@ -11,13 +11,14 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::task::unconstrained;
 
-/// The most of a ClientHello that is examined, with its record headers. Post-quantum key shares need about 2 KiB.
+/// The maximum number of a ClientHello's bytes that are examined, including its record headers. Post-quantum key shares
+/// need about 2 KiB.
 const MAX_CLIENT_HELLO: usize = 16 << 10;
 /// The content type of a handshake record (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 22;
 /// The handshake type (RFC 8446, section 4).
 const CLIENT_HELLO: u8 = 1;
-/// Extension types (RFC 6066, section 3; RFC 7301, section 3.1).
+/// The types of the two extensions that are read (RFC 6066, section 3; RFC 7301, section 3.1).
 const SERVER_NAME: usize = 0;
 const ALPN: usize = 16;
 /// The length of the longest DNS name (RFC 1035, section 2.3.4).
@@ -25,14 +26,14 @@ const MAX_NAME: usize = 253;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ClientHello {
-    /// Lowercase, without a trailing dot.
+    /// The server name, in lowercase and without a trailing dot.
     pub(super) server_name: String,
-    /// The client is an ACME server that validates a challenge (RFC 8737).
+    /// Whether the client is an ACME server that validates a challenge (RFC 8737).
     pub(super) is_acme_challenge: bool,
 }
 
-/// Waits for the complete ClientHello, or its first [`MAX_CLIENT_HELLO`] bytes. Returns `None` for anything else, and for
-/// one without a server name.
+/// Waits for the complete ClientHello, or its first [`MAX_CLIENT_HELLO`] bytes. Returns `None` for anything else, and
+/// for one without a server name.
 pub(super) async fn peek(stream: &TcpStream) -> Option<ClientHello> {
     let mut message = Message::default();
     loop {
@@ -86,6 +87,7 @@ impl Message {
         false
     }
 
+    /// Whether the whole message has arrived, or enough of it to show that it is no ClientHello.
     fn is_complete(&self) -> bool {
         let mut message = Fields(&self.bytes);
         message.take(1).is_some_and(|kind| kind != [CLIENT_HELLO] || message.vector(3).is_some())
@@ -94,15 +96,18 @@ impl Message {
     /// Reads the extensions that have arrived in full (RFC 8446, section 4.1.2).
     pub(super) fn parse(&self) -> Option<ClientHello> {
         let mut hello = Fields(self.bytes.strip_prefix(&[CLIENT_HELLO])?).partial_vector(3)?;
-        // The version and random, then the session ID, cipher suites and compression methods.
+        // Skip the version and the random, then the session ID, the cipher suites and the compression methods.
         hello.take(34)?;
         for prefix in [1, 2, 1] {
             hello.vector(prefix)?;
         }
+
         let mut extensions = hello.partial_vector(2)?;
         let mut server_name = None;
         let mut is_acme_challenge = false;
-        while let (Some(kind), Some(mut data)) = (extensions.number(2), extensions.vector(2)) {
+        while let Some(kind) = extensions.number(2)
+            && let Some(mut data) = extensions.vector(2)
+        {
             match kind {
                 // Servers differ on which of two names counts.
                 SERVER_NAME if server_name.is_some() => return None,
@@ -126,7 +131,10 @@ fn host_name(mut extension: Fields<'_>) -> Option<String> {
     let name = name.strip_suffix('.').unwrap_or(name);
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let is_name = name.split('.').all(|label| !label.is_empty() && label.bytes().all(is_allowed));
-    (is_name && name.len() <= MAX_NAME).then(|| name.to_ascii_lowercase())
+    if !is_name || name.len() > MAX_NAME {
+        return None;
+    }
+    Some(name.to_ascii_lowercase())
 }
 
 /// A cursor over the numbers and length-prefixed vectors of TLS (RFC 8446, section 3).
@@ -141,12 +149,13 @@ impl<'a> Fields<'a> {
         Some(self.take(length)?.iter().fold(0, |number, byte| number << 8 | usize::from(*byte)))
     }
 
+    /// Reads a vector whose length is given by its first `prefix` bytes.
     fn vector(&mut self, prefix: usize) -> Option<Fields<'a>> {
         let length = self.number(prefix)?;
         self.take(length).map(Fields)
     }
 
-    /// Like [`Fields::vector`], for one whose end may be missing.
+    /// Reads as much of a vector as has arrived.
     fn partial_vector(&mut self, prefix: usize) -> Option<Fields<'a>> {
         let length = self.number(prefix)?;
         self.take(length.min(self.0.len())).map(Fields)

@@ -14,6 +14,7 @@ pub(crate) struct ClientDescriptors {
     /// The proxy port's limit while it has no public TCP ports beside it.
     undivided: usize,
     shares: ClientShares,
+    /// The permits for connections, which all public TCP ports share.
     connections: Arc<Semaphore>,
 }
 

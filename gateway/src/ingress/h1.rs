@@ -1,4 +1,4 @@
-//! HTTP/1 connection loop. Requests are served one at a time, each as a custom Pingora session.
+//! The HTTP/1 connection loop. Requests are served one at a time, each as a custom Pingora session.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -12,7 +12,6 @@ use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 
 use crate::downstream::h1::exchange::Http1;
-
 use crate::downstream::head::{connection, parse};
 use crate::downstream::{conn, session};
 use crate::proxy::worker::WorkerProxy;
@@ -31,12 +30,12 @@ pub(crate) async fn serve(
     let info = conn::ConnInfo::of(&conn);
     let connection = Arc::<connection::Connection>::default();
     let mut exchange = Arc::new(Http1::new(conn));
-    // Registered once, not for every request.
+    // The signal is registered once, not for every request.
     let mut close_idle = pin!(close_idle.cancelled());
     let mut is_first_request = true;
     let mut is_lingering_needed = true;
     loop {
-        // The exchange is not shared between requests.
+        // The previous request's session has been dropped, so nothing else holds the exchange.
         let Some(next) = Arc::get_mut(&mut exchange) else { return };
         let max_header_bytes = worker.load().max_header_bytes;
         let mut closing = false;
@@ -56,6 +55,7 @@ pub(crate) async fn serve(
             is_lingering_needed = !closing;
             break;
         };
+
         watch.set(ConnState::Busy);
         let (head, framing) = match head {
             Ok(mut head) => {
@@ -69,6 +69,7 @@ pub(crate) async fn serve(
         let session = session::new(head, framing.err(), exchange.clone(), &info);
         let proxy = worker.load().proxy.clone();
         proxy.process_new_http(session, shutdown).await;
+
         let Some(done) = Arc::get_mut(&mut exchange) else { return };
         if !done.finish() {
             break;
@@ -84,15 +85,15 @@ pub(crate) async fn serve(
             yield_now().await;
         }
     }
-    if let Some(exchange) = Arc::into_inner(exchange) {
-        // It counts against no tenant's share while it lingers.
-        watch.set(ConnState::Closing);
-        let closing = exchange.close();
-        if is_lingering_needed {
-            closing.await;
-        } else {
-            // One poll sends the end of the stream.
-            closing.now_or_never();
-        }
+
+    let Some(exchange) = Arc::into_inner(exchange) else { return };
+    // The connection counts against no tenant's share while it lingers.
+    watch.set(ConnState::Closing);
+    let closing = exchange.close();
+    if is_lingering_needed {
+        closing.await;
+    } else {
+        // One poll sends the end of the stream.
+        closing.now_or_never();
     }
 }

@@ -21,41 +21,42 @@ use crate::runtime::tls::Acceptor;
 use crate::runtime::workers::{self, Workers};
 use crate::upstream::AgentHandoff;
 
-/// Node components that the proxy port depends on.
+/// The node's components that the proxy port depends on.
 pub(crate) struct ProxyParts {
     pub(crate) tls: Acceptor,
-    /// The same certificates without ALPN.
+    /// An acceptor with the certificates of `tls` but without ALPN.
     pub(crate) raw_tls: Acceptor,
     pub(crate) reservations: Arc<Reservations>,
     pub(crate) agents: AgentHandoff,
-    /// Those of its requests.
+    /// The components that the port's requests use.
     pub(crate) parts: Parts,
 }
 
-/// Time that idle connections stay open after the port closes, for requests that are already in transit.
+/// How long idle connections stay open after the port closes, for requests that are already in transit.
 pub(crate) const IDLE_GRACE: Duration = Duration::from_millis(250);
 
 /// At shutdown, a connection has this long to complete its handshake and its request head.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(2);
 const UNUSED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Once the port has been closed for that long, a client has only this time to complete a lingering close.
+/// How long a client has to complete a lingering close, once the port has been closed for [`UNUSED_TIMEOUT`].
 const SHORT_LINGER: Duration = Duration::from_millis(500);
-/// Time for the WebSocket closing handshake, one round trip, before the shutdown deadline.
+/// The time reserved before the shutdown deadline for the WebSocket closing handshake, which takes one round trip.
 const WEBSOCKET_CLOSE_GRACE: Duration = Duration::from_millis(500);
 
-/// Time after the shutdown deadline to write a 503 or a reset for unfinished requests.
+/// The time after the shutdown deadline in which unfinished requests get a 503 or a reset.
 const ABORT_GRACE: Duration = Duration::from_millis(250);
 
+/// The proxy port and the public ports, with the workers that serve their connections.
 pub(crate) struct Proxy {
     port: Port,
     public_ports: Arc<PublicPorts>,
-    /// Closes idle connections.
+    /// The signal to close every connection that has no request in flight.
     close_idle: CancellationToken,
-    /// Closes only those that have served a request.
+    /// The signal to close the idle connections that have already served a request.
     close_kept_alive: CancellationToken,
     stop: watch::Sender<bool>,
     parts: Parts,
-    /// One per worker.
+    /// The connection handlers, indexed by worker.
     apps: Arc<[Arc<App>]>,
     loads: Arc<WorkerLoads>,
     workers: Arc<Workers>,
@@ -88,6 +89,7 @@ impl Proxy {
             port: port.clone(),
         };
         let apps: Arc<[Arc<App>]> = workers.all().map(app).map(Arc::new).collect();
+
         let public_ports = PublicPorts::start(
             &parts.snapshot.load().config.proxy,
             &reservations,
@@ -134,13 +136,16 @@ impl Proxy {
         Ok(())
     }
 
-    /// Returns the function that releases the previous snapshot, and updates the public ports. Requests use a new snapshot
-    /// without it, also on open connections. Those keep their original connection-level limits.
+    /// Returns the function to call after a reload, which releases the previous snapshot and updates the public ports.
+    ///
+    /// Requests use the new snapshot even without that call, also on open connections. Those connections keep their
+    /// original connection-level limits.
     pub(crate) fn reloader(&self) -> Box<dyn Fn() + Send + Sync> {
         let apps = self.apps.clone();
         let public_ports = self.public_ports.clone();
         let snapshot = self.parts.snapshot.clone();
         Box::new(move || {
+            // Loading rebuilds the worker's proxy, which an idle worker would otherwise keep with its old snapshot.
             for app in apps.iter() {
                 drop(app.worker.load());
             }
@@ -164,7 +169,8 @@ impl Proxy {
         self.close_kept_alive.cancel();
     }
 
-    /// Like [`Proxy::stop`], but after `from` ends long-lived streams and long polls as soon as only idle ones remain.
+    /// Stops as [`Proxy::stop`] does. Once `from` has completed, it also ends long-lived streams and long polls as soon
+    /// as only idle ones remain.
     pub(crate) async fn stop_when_idle(self, grace: Duration, from: impl Future<Output = ()>) -> usize {
         let Parts { streams, close_websockets, .. } = self.parts.clone();
         let close_long_lived = async {
@@ -196,10 +202,12 @@ impl Proxy {
         self.public_ports.close();
         self.port.close();
         self.stop.send_replace(true);
+
         let idle_deadline = deadline.min(Instant::now() + IDLE_GRACE);
         if timeout_at(idle_deadline, self.port.tasks().wait()).await.is_err() {
             self.close_idle.cancel();
         }
+
         let websocket_deadline =
             Instant::now() + deadline.saturating_duration_since(Instant::now() + WEBSOCKET_CLOSE_GRACE);
         if timeout_at(websocket_deadline, self.port.tasks().wait()).await.is_err() {
@@ -208,14 +216,15 @@ impl Proxy {
         if timeout_at(deadline, self.port.tasks().wait()).await.is_ok() {
             return 0;
         }
+
         let aborted = self.port.tasks().len();
         self.parts.abort_requests.cancel();
         self.port.drain(Instant::now() + ABORT_GRACE).await.max(aborted)
     }
 }
 
-/// Ends the connections that would otherwise keep a closed port's node running without a request: those with an unfinished
-/// handshake or request head, and those that their clients do not close.
+/// Ends the connections that would otherwise keep a closed port's node running without a request: those with an
+/// unfinished handshake or request head, and those that their clients do not close.
 async fn abort_unused(port: &Port) -> Infallible {
     sleep(UNUSED_TIMEOUT).await;
     loop {

@@ -1,4 +1,14 @@
-//! Ingress: accepts client connections and hands each request to the proxy lifecycle.
+//! Ingress, which accepts client connections and hands each request to the lifecycle in [`crate::proxy`].
+//!
+//! Start at [`mod@http`], which owns the proxy port and its shutdown. A connection then takes these steps:
+//!
+//! - [`worker_balance`] assigns it to a worker.
+//! - [`app`] reads its PROXY protocol header, completes TLS and detects the protocol. If the server name decides who
+//!   serves it, [`client_hello`] reads that name first.
+//! - [`h1`], [`mod@h2`] or [`raw`] turns it into Pingora sessions.
+//!
+//! [`public_ports`] opens the TCP and [`udp`] ports that belong to one endpoint each, their [`port_owner`]. They share
+//! the node's file [`descriptors`] with the proxy port.
 
 mod app;
 mod client_hello;

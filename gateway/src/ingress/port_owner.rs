@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout_at};
 /// listener may not have asked to be public.
 pub(super) struct PortOwner {
     pub(super) endpoint: EndpointKey,
+    /// The time since which the port has been only reserved, without a listener.
     reserved_at: Option<Instant>,
 }
 
@@ -18,7 +19,7 @@ impl PortOwner {
         PortOwner { endpoint: endpoint.clone(), reserved_at: is_reserved.then(Instant::now) }
     }
 
-    /// Returns whether anything changed.
+    /// Applies the current claim on the port, and returns whether anything changed.
     pub(super) fn update(&mut self, endpoint: &EndpointKey, is_reserved: bool) -> bool {
         let is_changed = self.endpoint != *endpoint || self.is_reserved() != is_reserved;
         if is_changed {

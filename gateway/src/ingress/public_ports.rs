@@ -30,10 +30,10 @@ use crate::names::PublicPort;
 use crate::replicated::reservations::{PortBinder, PortErrors, ReservationTable, Reservations};
 use crate::runtime::workers::{self, Workers};
 
-/// Delay before another attempt to bind a port that is in use.
+/// The delay before another attempt to bind a port that is in use.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The keys whose change reopens the ports.
+/// The configuration keys whose change reopens the ports.
 #[derive(Clone, PartialEq)]
 struct Settings {
     ports: PublicPortsConfig,
@@ -44,6 +44,7 @@ struct Settings {
 impl Settings {
     fn of(config: &ProxyConfig) -> Settings {
         Settings {
+            // The range is left out, so that changing it reopens no port.
             ports: PublicPortsConfig { range: String::new(), ..config.ports.clone() },
             bind_addr: config.bind_addr.clone(),
             address_share: config.connections.address_share,
@@ -59,7 +60,7 @@ impl Settings {
     }
 }
 
-/// Stops accepting when dropped. Open TCP connections continue.
+/// A bound port, which stops accepting when it is dropped. Its open TCP connections continue.
 struct OpenPort {
     owner: watch::Sender<PortOwner>,
     tcp: Option<Port>,
@@ -78,13 +79,14 @@ impl Drop for OpenPort {
 struct State {
     settings: Settings,
     open: HashMap<PublicPort, OpenPort>,
-    /// Ports whose last bind failed, which has been logged.
+    /// The ports whose last bind failed, which has been logged.
     failed: PortErrors,
-    /// Until then, ports are only checked for being free.
+    /// Whether [`PublicPorts::listen`] has been called. Before that, ports are only checked for being free.
     is_listening: bool,
     is_closed: bool,
 }
 
+/// The node's public ports. A background task keeps the open ones in line with the reservation table.
 pub(super) struct PublicPorts {
     descriptors: ClientDescriptors,
     apps: Arc<[Arc<App>]>,
@@ -94,6 +96,7 @@ pub(super) struct PublicPorts {
     endpoint_grace: Duration,
     table: watch::Receiver<Arc<ReservationTable>>,
     state: Mutex<State>,
+    /// The signal that `state` has changed, which wakes the background task.
     changed: Notify,
 }
 
@@ -128,33 +131,36 @@ impl PublicPorts {
             changed: Notify::new(),
         };
         let ports = Arc::new(ports);
-        let mut table = reservations.subscribe();
-        if let Some(error) = ports.reconcile() {
-            return Err(error);
-        }
+
+        let table = reservations.subscribe();
+        ports.reconcile()?;
         reservations.set_port_binder(Arc::<PublicPorts>::downgrade(&ports));
-        let this = ports.clone();
-        tokio::spawn(async move {
-            let mut is_incomplete = false;
-            while !this.state.lock().is_closed {
-                tokio::select! {
-                    changed = table.changed() => if changed.is_err() { return },
-                    () = this.changed.notified() => {}
-                    () = sleep(RETRY_INTERVAL), if is_incomplete => {}
-                }
-                is_incomplete = !this.sync().is_empty();
-            }
-        });
+        tokio::spawn(ports.clone().follow_claims(table));
         Ok(ports)
+    }
+
+    /// Reconciles the ports after each change of the claims or the settings, and retries those that failed to open.
+    async fn follow_claims(self: Arc<Self>, mut table: watch::Receiver<Arc<ReservationTable>>) {
+        let mut is_incomplete = false;
+        while !self.state.lock().is_closed {
+            tokio::select! {
+                changed = table.changed() => if changed.is_err() { return },
+                () = self.changed.notified() => {}
+                () = sleep(RETRY_INTERVAL), if is_incomplete => {}
+            }
+            is_incomplete = !self.sync().is_empty();
+        }
     }
 
     /// Opens the claimed ports, now and from now on.
     pub(super) fn listen(&self) {
         self.state.lock().is_listening = true;
-        self.reconcile();
+        // The background task retries a port that fails to open.
+        let _ = self.reconcile();
         self.changed.notify_one();
     }
 
+    /// Applies a new configuration. If the ports' settings have changed, the background task opens them anew.
     pub(super) fn reload(&self, config: &ProxyConfig) {
         self.descriptors.divide(config);
         let state = &mut *self.state.lock();
@@ -164,7 +170,7 @@ impl PublicPorts {
             state.open.clear();
             self.changed.notify_one();
         }
-        // The UDP ports check their flows again.
+        // The notification makes each UDP port check its flows against the new policies.
         for open in state.open.values() {
             open.owner.send_modify(|_| ());
         }
@@ -178,7 +184,7 @@ impl PublicPorts {
         self.changed.notify_one();
     }
 
-    /// Whether there is a file descriptor for another port of an agent.
+    /// Checks that a file descriptor is left for another port of an agent.
     fn check_capacity(&self, state: &State) -> io::Result<()> {
         let max = self.descriptors.max_ports();
         if state.open.len() < max {
@@ -187,17 +193,21 @@ impl PublicPorts {
         Err(io::Error::other(format!("its file descriptor limit allows {max} public ports")))
     }
 
-    /// Returns the error of a configured port that could not be opened.
-    fn reconcile(&self) -> Option<io::Error> {
+    /// Opens the claimed ports and closes all others.
+    ///
+    /// # Errors
+    /// If a port from the configuration could not be opened. The other ports have been reconciled anyway.
+    fn reconcile(&self) -> io::Result<()> {
         let state = &mut *self.state.lock();
         if state.is_closed {
-            return None;
+            return Ok(());
         }
-        // Read under the lock, or an older table could close a port that was just confirmed.
+        // The table is read under the lock, or an older table could close a port that was just confirmed.
         let table = self.table.borrow().clone();
         let claimed: HashMap<PublicPort, &EndpointKey> = table.ports().collect();
         state.open.retain(|port, _| claimed.contains_key(port));
-        let mut last_error = None;
+
+        let mut result = Ok(());
         let logged = std::mem::take(&mut state.failed);
         for (port, endpoint) in claimed {
             let is_reserved = table.is_reserved(port);
@@ -205,13 +215,17 @@ impl PublicPorts {
                 open.owner.send_if_modified(|owner| owner.update(endpoint, is_reserved));
                 continue;
             }
+
             let addr = state.settings.addr(port);
             let protocol = if port.udp { "udp" } else { "tcp" };
             let capacity = if table.is_fixed(port) { Ok(()) } else { self.check_capacity(state) };
-            let opened = capacity.and_then(|()| match state.is_listening {
-                true => self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings).map(Some),
-                false => check_free(port, addr).map(|()| None),
-            });
+            let opened = match capacity {
+                Err(error) => Err(error),
+                Ok(()) if state.is_listening => {
+                    self.open(port, PortOwner::new(endpoint, is_reserved), &state.settings).map(Some)
+                }
+                Ok(()) => check_free(port, addr).map(|()| None),
+            };
             match opened {
                 Ok(None) => {}
                 Ok(Some(open)) => {
@@ -223,15 +237,15 @@ impl PublicPorts {
                         warn!(%addr, protocol, %endpoint, %error, "cannot open a public port; retrying");
                     }
                     state.failed.insert(port, describe(port, &error));
-                    let message =
-                        format!("proxy.endpoints.{endpoint}.port: cannot listen on {addr}: {error}");
                     if table.is_fixed(port) {
-                        last_error = Some(io::Error::new(error.kind(), message));
+                        let message =
+                            format!("proxy.endpoints.{endpoint}.port: cannot listen on {addr}: {error}");
+                        result = Err(io::Error::new(error.kind(), message));
                     }
                 }
             }
         }
-        last_error
+        result
     }
 
     fn open(&self, port: PublicPort, owner: PortOwner, settings: &Settings) -> io::Result<OpenPort> {
@@ -239,12 +253,18 @@ impl PublicPorts {
             OpenPort { owner: watch::Sender::new(owner), tcp: None, closed: CancellationToken::new() };
         if port.udp {
             self.open_udp(port, &open, settings)?;
-            return Ok(open);
+        } else {
+            self.open_tcp(port, &mut open, settings)?;
         }
+        Ok(open)
+    }
+
+    fn open_tcp(&self, port: PublicPort, open: &mut OpenPort, settings: &Settings) -> io::Result<()> {
         let listener = piko_net::socket::listen(settings.addr(port))?;
         let limits = settings.limits(settings.ports.max_connections);
         let limiter = self.descriptors.limiter(limits, self.metrics.ports.tcp.clone());
         let tcp = open.tcp.insert(Port::with_limiter(limiter, Rejections::default()));
+
         let loads = self.loads.clone();
         let apps = self.apps.clone();
         let owner = open.owner.subscribe();
@@ -258,14 +278,17 @@ impl PublicPorts {
                 let Some(app) = workers::current().and_then(|worker| apps.get(worker)) else { return };
                 let tenancy = app.worker.tenancy();
                 let tenant = owner.borrow().endpoint.tenant.clone();
-                let share =
-                    tenancy.share_of(&tenant).map(|tenant| tenancy.public_ports.try_acquire(tenant, max));
-                if let Some(None) = share {
-                    return accepted
-                        .permit
-                        .counts()
-                        .record(Reason::Full, &"a tenant has used up its share of the public ports");
+                // The share is held until the connection ends.
+                let mut _share = None;
+                if let Some(tenant) = tenancy.share_of(&tenant) {
+                    let Some(share) = tenancy.public_ports.try_acquire(tenant, max) else {
+                        let message = "a tenant has used up its share of the public ports";
+                        accepted.permit.counts().record(Reason::Full, &message);
+                        return;
+                    };
+                    _share = Some(share);
                 }
+
                 // The port may pass to another tenant while the connection waits.
                 if let Some(endpoint) = port_owner::endpoint(owner, grace).await
                     && endpoint.tenant == tenant
@@ -274,18 +297,20 @@ impl PublicPorts {
                 }
             }
         };
+
         // One worker accepts for all, so that a port takes one file descriptor.
         let (index, worker) = self.worker_of(port)?;
         tcp.accept(listener, worker, move |_| loads.assign(index), serve)?;
-        Ok(open)
+        Ok(())
     }
 
+    /// Returns the index and the runtime of the worker that reads a port's socket.
     fn worker_of(&self, port: PublicPort) -> io::Result<(usize, &Handle)> {
         let index = usize::from(port.number) % self.apps.len();
         Ok((index, self.workers.all().nth(index).ok_or(io::ErrorKind::NotFound)?))
     }
 
-    /// One worker serves all flows of a port, so a flood on it cannot occupy the others.
+    /// Opens a UDP port. One worker serves all of its flows, so a flood on it cannot occupy the others.
     fn open_udp(&self, port: PublicPort, open: &OpenPort, settings: &Settings) -> io::Result<()> {
         let (index, worker) = self.worker_of(port)?;
         let _entered = worker.enter();
@@ -299,12 +324,8 @@ impl PublicPorts {
             dropped: counts.dropped_datagrams.clone(),
             closed: open.closed.clone(),
         };
-        worker.spawn(
-            udp.run(
-                socket,
-                FlowTable::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone()),
-            ),
-        );
+        let flows = FlowTable::new(settings.limits(settings.ports.udp_max_flows), counts.udp.clone());
+        worker.spawn(udp.run(socket, flows));
         Ok(())
     }
 }
@@ -326,15 +347,18 @@ impl PortBinder for PublicPorts {
     }
 
     fn sync(&self) -> PortErrors {
-        self.reconcile();
+        // The result covers only configured ports, whereas `failed` has every error.
+        let _ = self.reconcile();
         self.state.lock().failed.clone()
     }
 }
 
+/// Checks that a port can be bound, and releases it again.
 fn check_free(port: PublicPort, addr: SocketAddr) -> io::Result<()> {
     if port.udp { UdpSocket::bind(addr).map(drop) } else { BoundSocket::bind(addr).map(drop) }
 }
 
+/// Describes a failure to bind a port, for the agent that has claimed it.
 fn describe(port: PublicPort, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => format!("port {} is in use on the server", port.number),

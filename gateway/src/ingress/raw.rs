@@ -1,4 +1,4 @@
-//! Serves a TCP connection whose endpoint is known from its port or its TLS server name.
+//! TCP connections whose endpoint is known from their port or their TLS server name.
 
 use std::sync::Arc;
 
@@ -15,8 +15,10 @@ use crate::downstream::session;
 use crate::proxy::worker::WorkerProxy;
 use crate::replicated::reservations::ReservationTable;
 
-/// Closes the connection if the endpoint is no longer public there: a reload may have taken that away, together with its
-/// guards.
+/// Runs the connection through the lifecycle, as if its client had requested a TCP upgrade.
+///
+/// The connection is closed instead if the endpoint is no longer public at this entrance. A reload may have removed the
+/// entrance, together with its guards.
 pub(super) async fn serve(
     conn: Conn,
     endpoint: &EndpointKey,
@@ -28,14 +30,16 @@ pub(super) async fn serve(
     if owner(&serving.snapshot.reservations.load(), entrance) != Some(endpoint) {
         return;
     }
+
     let Ok(head) = raw::request(endpoint, entrance, TCP_UPGRADE_TOKEN) else { return };
     // The server may speak first, so no read timeout applies.
     conn.permit().set(ConnState::Busy);
     let mut info = ConnInfo::of(&conn);
-    // A public port has counted it already.
+    // A public port has already counted the connection against its tenant's share.
     if let Entrance::Port(_) = entrance {
         info.share = None;
     }
+
     let exchange = Arc::new(RawTcp::new(conn, &head));
     serving.proxy.process_new_http(session::new(head, None, exchange.clone(), &info), shutdown).await;
     if let Some(exchange) = Arc::into_inner(exchange) {
@@ -43,6 +47,7 @@ pub(super) async fn serve(
     }
 }
 
+/// The endpoint that currently holds a public port or a TLS server name.
 fn owner<'a>(table: &'a ReservationTable, entrance: Entrance<'_>) -> Option<&'a EndpointKey> {
     match entrance {
         Entrance::Port(port) => table.port(port),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_net::udp::{self, FlowId, FlowTable};
+use piko_wire::EndpointKey;
 use piko_wire::headers::UDP_UPGRADE_TOKEN;
 use pingora_core::apps::HttpServerApp as _;
 use prometheus::IntCounter;
@@ -20,7 +21,7 @@ use crate::downstream::datagrams::Datagrams;
 use crate::downstream::{raw, session};
 use crate::names::PublicPort;
 
-/// Time for the upstream to end the stream of a flow that has ended.
+/// How long the upstream has to end the stream of a flow that has ended.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct UdpPort {
@@ -28,11 +29,12 @@ pub(super) struct UdpPort {
     pub(super) port: PublicPort,
     pub(super) owner: watch::Receiver<PortOwner>,
     pub(super) idle_timeout: Duration,
+    /// The count of datagrams that no flow has accepted.
     pub(super) dropped: IntCounter,
     pub(super) closed: CancellationToken,
 }
 
-/// Ends the flow when dropped.
+/// A flow's entry in the table, which ends the flow when it is dropped.
 pub(super) struct Flow(Arc<Datagrams>);
 
 impl Drop for Flow {
@@ -42,7 +44,7 @@ impl Drop for Flow {
 }
 
 impl UdpPort {
-    /// Serves until `closed` is cancelled.
+    /// Receives datagrams and passes each to its client's flow, until `closed` is canceled.
     pub(super) async fn run(mut self, socket: UdpSocket, mut flows: FlowTable<Flow>) {
         let socket = Arc::new(socket);
         let mut tasks = JoinSet::new();
@@ -53,14 +55,8 @@ impl UdpPort {
                 biased;
                 () = self.closed.cancelled() => break,
                 Ok(()) = self.owner.changed() => {
-                    // A client that keeps sending would otherwise stay with the previous endpoint.
                     let previous = std::mem::replace(&mut endpoint, self.owner.borrow().endpoint.clone());
-                    // A flow has no end of its own, so one that a reload denies would never notice.
-                    for (from, flow) in flows.iter() {
-                        if previous != endpoint || !self.app.worker.allows_flow(&endpoint, from.client.ip()) {
-                            flow.0.end();
-                        }
-                    }
+                    self.end_stale_flows(&flows, &previous, &endpoint);
                     continue;
                 }
                 Some(ended) = tasks.join_next() => {
@@ -75,6 +71,7 @@ impl UdpPort {
                     Err(_) => continue,
                 },
             };
+
             let flow = match flows.get(&from) {
                 Some(flow) => Some(flow),
                 None if self.owner.borrow().is_reserved() => None,
@@ -83,20 +80,31 @@ impl UdpPort {
                     let may_evict = || self.app.worker.allows_flow(&endpoint, from.client.ip());
                     flows.admit(from, may_evict, |id, activity| {
                         let flow = Arc::new(Datagrams::new(socket.clone(), from, activity));
-                        tasks.spawn(self.serve(
-                            flow.clone(),
-                            ConnInfo::of_datagrams(&socket, from.client),
-                            id,
-                        ));
+                        let info = ConnInfo::of_datagrams(&socket, from.client);
+                        tasks.spawn(self.serve(flow.clone(), info, id));
                         Flow(flow)
                     })
                 }
             };
-            if !flow.is_some_and(|flow| flow.0.push(&buffer[..length])) {
+            let is_accepted = match flow {
+                Some(flow) => flow.0.push(&buffer[..length]),
+                None => false,
+            };
+            if !is_accepted {
                 self.dropped.inc();
             }
         }
         tasks.detach_all();
+    }
+
+    /// Ends all flows if the port has passed to another endpoint, and otherwise those that the policies deny. A flow
+    /// has no end of its own, so a client that keeps sending would never notice either change.
+    fn end_stale_flows(&self, flows: &FlowTable<Flow>, previous: &EndpointKey, endpoint: &EndpointKey) {
+        for (from, flow) in flows.iter() {
+            if previous != endpoint || !self.app.worker.allows_flow(endpoint, from.client.ip()) {
+                flow.0.end();
+            }
+        }
     }
 
     /// Runs a flow, and returns its ID once the client's next datagram may start another.
@@ -120,6 +128,7 @@ impl UdpPort {
             let Ok(head) = raw::request(&endpoint, raw::Entrance::Port(port), UDP_UPGRADE_TOKEN) else {
                 return id;
             };
+
             let session = session::new(head, None, flow.clone(), &info);
             let proxy = serving.proxy.clone();
             let stopping = app.stopping.clone();

@@ -12,11 +12,11 @@ use tokio::runtime::Handle;
 use crate::runtime::watchdog::{Heartbeat, STALL_THRESHOLD};
 use crate::runtime::workers::Workers;
 
-/// Connections that a worker may have above the least loaded one. A handover wakes another thread, which is not worth
-/// it for a smaller imbalance.
+/// The number of connections that a worker may have above the least loaded one. A handover wakes another thread, which
+/// is not worth it for a smaller imbalance.
 const SLACK: usize = 2;
 
-/// Connection counts per worker.
+/// The number of connections that each worker serves.
 pub(crate) struct WorkerLoads {
     workers: Vec<WorkerLoad>,
 }
@@ -50,7 +50,7 @@ impl WorkerLoads {
     }
 }
 
-/// Counts a connection toward its worker's load until dropped.
+/// A guard that counts a connection toward its worker's load until it is dropped.
 struct LoadGuard {
     loads: Arc<WorkerLoads>,
     worker: usize,
@@ -72,7 +72,8 @@ fn choose(counts: impl Iterator<Item = usize>, acceptor: usize) -> usize {
         }
         least_loaded = least_loaded.min((count, worker));
     }
-    if own <= least_loaded.0.saturating_add(SLACK) { acceptor } else { least_loaded.1 }
+    let (least_count, least_worker) = least_loaded;
+    if own <= least_count.saturating_add(SLACK) { acceptor } else { least_worker }
 }
 
 #[cfg(test)]
