@@ -23,7 +23,7 @@ use crate::cluster::Table;
 use crate::route::preference::agent_id;
 use crate::route::{Router, subrequest};
 
-/// The plugins' view of the cluster. Initially empty, because plugins load before the cluster starts.
+/// The plugins' view of the cluster. It is empty at first, because plugins load before the cluster starts.
 #[derive(Default)]
 pub(crate) struct ClusterDirectory {
     table: OnceLock<Arc<Table>>,
@@ -31,6 +31,7 @@ pub(crate) struct ClusterDirectory {
 }
 
 impl ClusterDirectory {
+    /// Connects the directory to the cluster, once that has started.
     pub(crate) fn set(&self, table: Arc<Table>, router: &Arc<Router>) {
         let _ = self.router.set(Arc::downgrade(router));
         let _ = self.table.set(table);
@@ -95,8 +96,11 @@ impl Directory for ClusterDirectory {
             let not_running = || SendError::Unreachable("the node is not running".into());
             let router = self.router.get().and_then(Weak::upgrade).ok_or_else(not_running)?;
             let endpoint: EndpointKey = endpoint.parse().map_err(|_| not_running())?;
-            let of_client = request.extensions().get::<Generation>();
-            let generation = of_client.map_or_else(|| router.owners.generation(), |generation| generation.0);
+            // A call on behalf of a client's request carries the tenants' generation from when that request began.
+            let generation = match request.extensions().get::<Generation>() {
+                Some(generation) => generation.0,
+                None => router.owners.generation(),
+            };
             subrequest::send(&router, &endpoint, generation, request, max_body).await
         })
     }
@@ -129,12 +133,13 @@ impl LiveChain {
 pub(crate) struct Plugins {
     directory: Arc<ClusterDirectory>,
     registry: Registry,
-    /// `plugin_cache_dir`, or `None` for the default.
+    /// The configured `plugin_cache_dir`, or `None` for the default.
     cache: Option<PathBuf>,
     store: Arc<StoreHandle>,
     host: OnceLock<Arc<Host>>,
-    /// Serializes loads.
+    /// The lock that serializes loads.
     starting: Mutex<()>,
+    /// The signal that `host` has been set, for which [`Plugins::watch`] waits.
     started: Notify,
 }
 
@@ -162,7 +167,7 @@ impl Plugins {
         self.host.get().map(|host| host.status()).unwrap_or_default()
     }
 
-    /// Loads a new list, which takes effect with the [`LiveChain`] that follows.
+    /// Loads a new list of plugins. It takes effect with the next [`LiveChain`] that [`Plugins::live`] returns.
     ///
     /// # Errors
     /// Returns an error if any plugin fails to load. The current chain then stays in place.
@@ -173,28 +178,30 @@ impl Plugins {
         when: When,
     ) -> Result<ReloadCounts, HostError> {
         let _guard = self.starting.lock().await;
-        if self.host.get().is_none() {
-            if plugins.is_empty() {
-                return Ok(ReloadCounts { loaded: 0, total: 0 });
-            }
-            let options = HostOptions {
-                directory: self.directory.clone(),
-                registry: self.registry.clone(),
-                // A configured directory is always used. The default is used only if it passes its checks.
-                cache: self.cache.clone().or_else(piko_plugin_host::default_cache),
-                store: Some(self.store.clone()),
-                clock: Arc::default(),
-            };
-            // Start with no plugins: the host can register its metrics only once, so this step must not fail after
-            // that.
-            let host = Host::start(options, &[]).await?;
-            let _ = self.host.set(Arc::new(host));
-            self.started.notify_one();
-        }
-        match self.host.get() {
-            Some(host) => host.take_with_methods(plugins, methods, when).await,
-            None => Ok(ReloadCounts { loaded: 0, total: 0 }),
-        }
+        let host = match self.host.get() {
+            Some(host) => host,
+            None if plugins.is_empty() => return Ok(ReloadCounts { loaded: 0, total: 0 }),
+            None => self.start_host().await?,
+        };
+        host.take_with_methods(plugins, methods, when).await
+    }
+
+    /// Starts the WebAssembly engine. The caller holds `starting`.
+    async fn start_host(&self) -> Result<&Arc<Host>, HostError> {
+        let options = HostOptions {
+            directory: self.directory.clone(),
+            registry: self.registry.clone(),
+            // A configured directory is always used. The default is used only if it passes its checks.
+            cache: self.cache.clone().or_else(piko_plugin_host::default_cache),
+            store: Some(self.store.clone()),
+            clock: Arc::default(),
+        };
+        // The host starts without plugins. It can register its metrics only once, so a plugin that fails to load must
+        // not take the host with it.
+        let host = Host::start(options, &[]).await?;
+        let host = self.host.get_or_init(|| Arc::new(host));
+        self.started.notify_one();
+        Ok(host)
     }
 
     /// Waits for `on-complete` calls and detached backend requests.
