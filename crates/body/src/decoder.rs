@@ -15,7 +15,7 @@ const MAX_WINDOW_LOG: u32 = 23;
 /// The first seven bits of Brotli's large-window variant, which is not the `br` coding and may take 1 GiB.
 const LARGE_WINDOW: u8 = 0x11;
 
-/// Decompresses a body as it streams.
+/// A filter that decompresses a body as it streams.
 pub struct Decoder {
     reader: Box<dyn Read + Send + Sync>,
     source: Source,
@@ -25,6 +25,7 @@ pub struct Decoder {
     needs_input: bool,
 }
 
+/// The input of a decompressor, which [`Decoder`] refills. Reading it while it is empty fails with `WouldBlock`.
 #[derive(Clone, Default)]
 struct Source(Arc<Mutex<Chunk>>);
 
@@ -40,12 +41,12 @@ impl Read for Source {
 }
 
 impl Decoder {
-    /// Whether the coding is known.
+    /// Whether [`Decoder::new`] knows this content coding.
     pub fn supports(coding: &str) -> bool {
         matches!(coding, "gzip" | "x-gzip" | "deflate" | "br" | "zstd")
     }
 
-    /// Returns `None` for an unknown coding.
+    /// Creates a decoder for a content coding. Returns `None` if the coding is unknown.
     pub fn new(coding: &str) -> Option<Decoder> {
         let source = Source::default();
         let reader: Box<dyn Read + Send + Sync> = match coding {
@@ -68,25 +69,33 @@ impl Decoder {
             needs_input: true,
         })
     }
+
+    /// Tells the variants of a coding apart by the body's first byte.
+    fn detect_variant(&mut self, first: u8) -> Result<(), FilterError> {
+        if self.is_brotli && first & 0x7f == LARGE_WINDOW {
+            return Err(FilterError::Plugin);
+        }
+        // Some servers omit the zlib header (RFC 9110, section 8.4.1.2).
+        if self.is_deflate && first & 0x0f != 8 {
+            self.reader = Box::new(flate2::read::DeflateDecoder::new(self.source.clone()));
+        }
+        Ok(())
+    }
 }
 
 impl BodyFilter for Decoder {
     fn poll(&mut self, _: &mut Context<'_>, input: &mut Chunk) -> Filtered {
         if self.needs_input {
             let Some(chunk) = input.split(MAX_CHUNK) else { return Poll::Ready(Ok(None)) };
-            match (std::mem::replace(&mut self.has_started, true), chunk.data.first()) {
-                (false, None) => return Poll::Ready(Ok(Some(chunk))),
-                (false, Some(first)) if self.is_brotli && first & 0x7f == LARGE_WINDOW => {
-                    return Poll::Ready(Err(FilterError::Plugin));
-                }
-                // Some servers omit the zlib header (RFC 9110, section 8.4.1.2).
-                (false, Some(first)) if self.is_deflate && first & 0x0f != 8 => {
-                    self.reader = Box::new(flate2::read::DeflateDecoder::new(self.source.clone()));
-                }
-                _ => {}
+            if !self.has_started {
+                self.has_started = true;
+                // An empty body has nothing to decode.
+                let Some(&first) = chunk.data.first() else { return Poll::Ready(Ok(Some(chunk))) };
+                self.detect_variant(first)?;
             }
             *self.source.0.lock() = chunk;
         }
+
         let mut buffer = vec![0; MAX_CHUNK];
         let mut output = Chunk::default();
         match self.reader.read(&mut buffer) {

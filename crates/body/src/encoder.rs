@@ -11,7 +11,8 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use crate::filter::{BodyFilter, Chunk, FilterError, Filtered, MAX_CHUNK};
 use crate::metadata::remove_trailing_digests;
 
-/// Each takes up to about 2 MiB for as long as its client reads. Further responses are sent uncompressed.
+/// The limit on concurrent encoders, each of which takes up to about 2 MiB for as long as its client reads. Further
+/// responses are sent uncompressed.
 static ENCODERS: Semaphore = Semaphore::const_new(512);
 /// The window of zstd and Brotli: 256 KiB.
 const WINDOW_LOG: u32 = 18;
@@ -22,9 +23,9 @@ const GZIP_LEVEL: u32 = 4;
 /// The level of libdeflate with about the same output size.
 const WHOLE_GZIP_LEVEL: i32 = 3;
 
-/// Compresses a body as it streams.
+/// A filter that compresses a body as it streams.
 pub struct Encoder {
-    /// `None` after the end.
+    /// The compressor, which is `None` once the body has ended.
     format: Option<Format>,
     _permit: SemaphorePermit<'static>,
 }
@@ -32,12 +33,14 @@ pub struct Encoder {
 enum Format {
     Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
     Brotli(Box<brotli::CompressorWriter<Vec<u8>>>),
-    /// `None` until the body turns out to have several chunks.
+    /// The streaming encoder is created only if the body turns out to have several chunks. A single chunk goes to
+    /// libdeflate, which is faster.
     Gzip(Option<GzEncoder<Vec<u8>>>),
 }
 
 impl Encoder {
-    /// Returns `None` for an unknown coding, or if too many responses are being compressed.
+    /// Creates an encoder for a content coding. Returns `None` if the coding is unknown, or if too many responses are
+    /// being compressed.
     pub fn new(coding: &str) -> Option<Encoder> {
         let _permit = ENCODERS.try_acquire().ok()?;
         let format = match coding {
@@ -78,32 +81,48 @@ impl BodyFilter for Encoder {
 }
 
 impl Format {
-    /// The result lets the client decode all input so far, so that a stream is never delayed.
+    /// Compresses a chunk and flushes, so that the client can decode all input so far and a stream is never delayed.
     fn encode(&mut self, chunk: &[u8]) -> io::Result<Bytes> {
         let output = match self {
             Format::Zstd(encoder) => {
-                encoder.write_all(chunk).and_then(|()| encoder.flush()).map(|()| encoder.get_mut())
+                encoder.write_all(chunk)?;
+                encoder.flush()?;
+                encoder.get_mut()
             }
             Format::Brotli(encoder) => {
-                encoder.write_all(chunk).and_then(|()| encoder.flush()).map(|()| encoder.get_mut())
+                encoder.write_all(chunk)?;
+                encoder.flush()?;
+                encoder.get_mut()
             }
             Format::Gzip(encoder) => {
                 let encoder = encoder
                     .get_or_insert_with(|| GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL)));
-                encoder.write_all(chunk).and_then(|()| encoder.flush()).map(|()| encoder.get_mut())
+                encoder.write_all(chunk)?;
+                encoder.flush()?;
+                encoder.get_mut()
             }
         };
-        Ok(std::mem::take(output?).into())
+        Ok(std::mem::take(output).into())
     }
 
+    /// Compresses the last chunk, and ends the compressed stream.
     fn finish(self, chunk: &[u8]) -> io::Result<Bytes> {
         let output = match self {
-            Format::Zstd(mut encoder) => encoder.write_all(chunk).and_then(|()| encoder.finish()),
-            Format::Brotli(mut encoder) => encoder.write_all(chunk).map(|()| encoder.into_inner()),
-            Format::Gzip(None) => gzip_whole(chunk),
-            Format::Gzip(Some(mut encoder)) => encoder.write_all(chunk).and_then(|()| encoder.finish()),
+            Format::Zstd(mut encoder) => {
+                encoder.write_all(chunk)?;
+                encoder.finish()?
+            }
+            Format::Brotli(mut encoder) => {
+                encoder.write_all(chunk)?;
+                encoder.into_inner()
+            }
+            Format::Gzip(None) => gzip_whole(chunk)?,
+            Format::Gzip(Some(mut encoder)) => {
+                encoder.write_all(chunk)?;
+                encoder.finish()?
+            }
         };
-        output.map(Bytes::from)
+        Ok(output.into())
     }
 }
 

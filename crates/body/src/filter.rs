@@ -5,29 +5,32 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use http::HeaderMap;
 
-/// Maximum bytes that a filter computes on at a time: about a millisecond's worth.
+/// The maximum number of bytes that a filter processes at a time, which takes about a millisecond.
 pub const MAX_CHUNK: usize = 64 << 10;
 
 /// Consecutive bytes of a body.
 #[derive(Debug, Default)]
 pub struct Chunk {
-    /// May be empty.
+    /// The bytes, of which there may be none.
     pub data: Bytes,
-    /// Set if they end the body, with its trailers if any.
+    /// The end of the body, if this chunk is the last. The inner value is the trailers, if there are any.
     pub end: Option<Option<HeaderMap>>,
 }
 
 impl Chunk {
-    /// Whether it has neither data nor the end.
+    /// Whether the chunk has neither data nor the end.
     pub fn is_empty(&self) -> bool {
         self.data.is_empty() && self.end.is_none()
     }
 
-    /// Removes up to `max` bytes, and the end if nothing else is left. Returns `None` if it is empty.
+    /// Removes up to `max` bytes, and the end if nothing else is left. Returns `None` if the chunk is empty.
     pub fn split(&mut self, max: usize) -> Option<Chunk> {
-        match self.data.len() > max {
-            true => Some(Chunk { data: self.data.split_to(max), end: None }),
-            false => (!self.is_empty()).then(|| std::mem::take(self)),
+        if self.is_empty() {
+            None
+        } else if self.data.len() > max {
+            Some(Chunk { data: self.data.split_to(max), end: None })
+        } else {
+            Some(std::mem::take(self))
         }
     }
 }
@@ -50,7 +53,7 @@ pub type Filtered = Poll<Result<Option<Chunk>, FilterError>>;
 
 /// One filter of one body.
 pub trait BodyFilter: Send + Sync {
-    /// Makes one step on `input`, which may be empty. More arrives only after `None`, so a slow filter applies
-    /// backpressure. It is not polled after it has returned the end.
+    /// Processes a part of `input`, which may be empty. More input arrives only after the filter has returned `None`,
+    /// so a slow filter applies backpressure. A filter is not polled after it has returned the end.
     fn poll(&mut self, cx: &mut Context<'_>, input: &mut Chunk) -> Filtered;
 }

@@ -1,5 +1,8 @@
-//! Bodies that a node limits, paces, decodes, transforms, observes or compresses. Each of these is a [`BodyFilter`] in one
-//! [`BodyStream`]. A body without filters has none, and costs nothing here.
+//! Bodies that a node limits, paces, decodes, transforms, observes or compresses.
+//!
+//! Start at [`BodyStream`], which passes one body through a chain of filters. Each of those jobs is a [`BodyFilter`],
+//! of which this crate has the [`Decoder`] and the [`Encoder`]. [`metadata`] updates the headers of a body that has
+//! changed. A body without filters needs no stream, and costs nothing here.
 
 mod decoder;
 mod encoder;

@@ -4,16 +4,17 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
 use crate::filter::Chunk;
 
-/// In headers or trailers, of requests or responses.
+/// The fields that hold a digest of the body. They occur in the headers or trailers of requests and responses.
 pub const DIGESTS: [HeaderName; 4] = [
     HeaderName::from_static("content-digest"),
     HeaderName::from_static("repr-digest"),
     HeaderName::from_static("digest"),
     HeaderName::from_static("content-md5"),
 ];
-/// Precedes the coding at the end of a compressed response's entity tag. Apache's own mark is only `-gzip`.
+/// The text before the coding at the end of a compressed response's entity tag. Apache's own mark is only `-gzip`.
 const MARK: &str = "-piko-";
-/// `If` is WebDAV's. `If-Range` is not mapped, since a range of other bytes must not match.
+/// The request headers whose entity tags are unmarked, including WebDAV's `If`. `If-Range` is not among them, since a
+/// range of other bytes must not match.
 const CONDITIONS: [HeaderName; 3] = [header::IF_MATCH, header::IF_NONE_MATCH, HeaderName::from_static("if")];
 
 /// Removes the digests from the trailers of a body that has changed.
@@ -27,7 +28,8 @@ pub fn remove_trailing_digests(chunk: &mut Chunk) {
     }
 }
 
-/// A range of the new bytes would be served from the old ones.
+/// Removes the headers that describe the old bytes. `Accept-Ranges` goes too, because a range of the new bytes would be
+/// served from the old ones.
 fn remove_stale(response: &mut HeaderMap) {
     for name in DIGESTS.into_iter().chain([header::CONTENT_LENGTH, header::ACCEPT_RANGES]) {
         response.remove(name);
@@ -58,18 +60,20 @@ pub fn encoded(response: &mut HeaderMap, coding: &'static str) {
     }
 }
 
-/// The content coding of a message, unless it is plain.
+/// The content coding of a message, or `None` if it is not encoded. Several codings are joined with commas.
 pub fn coding(headers: &HeaderMap) -> Option<String> {
     let values = headers.get_all(header::CONTENT_ENCODING).iter();
     let names = values.map(|value| String::from_utf8_lossy(value.as_bytes()).trim().to_ascii_lowercase());
-    // All but `identity` are common mistakes, which browsers ignore.
+    // These names mean no coding. All but `identity` are common mistakes, which browsers ignore.
     names
         .filter(|name| !matches!(name.as_str(), "" | "identity" | "none" | "utf-8" | "utf8" | "binary"))
         .reduce(|all, name| all + ", " + &name)
 }
 
-/// A strong `ETag` promises identical bytes (RFC 9110, section 8.8.1), so each coding needs its own. A weak one would
-/// fail every `If-Match`.
+/// Returns the `ETag` for the response in this coding, or `None` if it has no strong one.
+///
+/// A strong `ETag` promises identical bytes (RFC 9110, section 8.8.1), so each coding needs its own. Weakening the tag
+/// instead would fail every `If-Match`.
 pub fn marked_tag(response: &HeaderMap, coding: &str) -> Option<HeaderValue> {
     let tag = response.get(header::ETAG)?.as_bytes();
     if tag.starts_with(b"W/") {
@@ -84,8 +88,11 @@ pub fn marked_tag(response: &HeaderMap, coding: &str) -> Option<HeaderValue> {
 pub fn unmark_conditions(request: &mut HeaderMap) {
     for (_, value) in request.iter_mut().filter(|(name, _)| CONDITIONS.contains(name)) {
         let Some(text) = value.to_str().ok().filter(|text| text.contains(MARK)) else { continue };
-        let unmark = |text: String, coding| text.replace(&format!("{MARK}{coding}"), "");
-        if let Ok(unmarked) = ["zstd", "br", "gzip"].into_iter().fold(text.to_owned(), unmark).try_into() {
+        let mut unmarked = text.to_owned();
+        for coding in ["zstd", "br", "gzip"] {
+            unmarked = unmarked.replace(&format!("{MARK}{coding}"), "");
+        }
+        if let Ok(unmarked) = unmarked.try_into() {
             *value = unmarked;
         }
     }

@@ -8,7 +8,7 @@ use crate::stream::BodyStream;
 pub enum PluginError {
     /// A plugin with `on_error: deny` failed.
     Failed,
-    /// The same, because a backend or the store failed.
+    /// A plugin with `on_error: deny` failed because a backend or the store did.
     BackendFailed,
     /// The request body exceeds a plugin's `max_body`. `on_error` does not apply, since a client could otherwise bypass
     /// the plugin.
@@ -24,7 +24,7 @@ impl From<FilterError> for PluginError {
 }
 
 impl BodyStream {
-    /// [`BodyStream::run_filters`] for a chain of plugins.
+    /// Runs the filters as [`BodyStream::run_filters`] does, and reports a failure as a plugin's.
     ///
     /// # Errors
     /// If a transform has failed.

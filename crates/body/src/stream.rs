@@ -15,26 +15,36 @@ const RESERVE_AFTER: usize = 512 << 10;
 #[derive(Default)]
 pub struct BodyStream {
     ready: Chunk,
-    /// In the order that the body passes them, each with its input.
+    /// The filters in the order that the body passes them, each with its pending input.
     filters: Vec<(Chunk, Box<dyn BodyFilter>)>,
-    /// No more input is expected or wanted.
+    /// Whether the input has ended, or a filter wants no more of it.
     is_closed: bool,
     received: u64,
-    /// By how many bytes edits have changed the length.
+    /// The number of bytes by which [`BodyStream::splice`] has changed the length, if it has been called.
     growth: Option<i64>,
     is_transformed: bool,
-    /// Bytes handled since the task last yielded.
+    /// The number of bytes handled since the task last yielded.
     work: usize,
     buffering: Option<Buffering>,
 }
 
+/// The result of polling the filters once.
+enum Step {
+    /// More bytes or the end are ready.
+    Ready,
+    /// A filter has made progress, but nothing new has passed the last one.
+    Advanced,
+    NeedsInput,
+}
+
+/// The arguments of [`BodyStream::buffer`].
 struct Buffering {
     max: usize,
     on_growth: Box<dyn Fn(usize) + Send + Sync>,
 }
 
 impl BodyStream {
-    /// A whole body.
+    /// Creates a stream that already holds the whole body.
     pub fn complete(data: Bytes) -> BodyStream {
         let mut stream = BodyStream::default();
         stream.push(data);
@@ -47,13 +57,14 @@ impl BodyStream {
         self.filters.push((std::mem::take(&mut self.ready), Box::new(filter)));
     }
 
-    /// Like [`BodyStream::add`], for a filter that changes them.
+    /// Sends the whole body through a filter that changes its bytes, including those that were ready.
     pub fn transform(&mut self, filter: impl BodyFilter + 'static) {
         self.add(filter);
         self.is_transformed = true;
     }
 
-    /// Announces that about `max` bytes will be kept ready. `on_growth` gets their number, until they are taken.
+    /// Announces that about `max` bytes will be kept ready. `on_growth` is called with the number of ready bytes as
+    /// they arrive, until they are taken.
     pub fn buffer(&mut self, max: usize, on_growth: impl Fn(usize) + Send + Sync + 'static) {
         self.buffering = Some(Buffering { max, on_growth: Box::new(on_growth) });
     }
@@ -81,7 +92,7 @@ impl BodyStream {
         if to.data.is_empty() {
             to.data = data;
         } else if !data.is_empty() {
-            // Does not copy an unshared buffer.
+            // This conversion does not copy an unshared buffer.
             let mut all = BytesMut::from(std::mem::take(&mut to.data));
             if let Some(Buffering { max, .. }) = buffering
                 && all.len() > RESERVE_AFTER
@@ -94,6 +105,7 @@ impl BodyStream {
         if let Some(buffering) = buffering {
             (buffering.on_growth)(to.data.len());
         }
+
         if end.is_some() {
             to.end = end;
             self.is_closed = true;
@@ -101,9 +113,8 @@ impl BodyStream {
         }
     }
 
-    /// Steps the last filter that has work, so each holds at most one output. Returns whether more is ready, or `None` if
-    /// all need input.
-    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<bool>, FilterError>> {
+    /// Polls the last filter that has work, so that each filter holds at most one output.
+    fn poll_step(&mut self, cx: &mut Context<'_>) -> Poll<Result<Step, FilterError>> {
         for at in (0..self.filters.len()).rev() {
             let (input, filter) = &mut self.filters[at];
             let before = input.data.len();
@@ -112,13 +123,14 @@ impl BodyStream {
             if let Some(output) = ready!(polled)? {
                 let is_ready = at + 1 == self.filters.len() && !output.is_empty();
                 self.deliver(at + 1, output);
-                return Poll::Ready(Ok(Some(is_ready)));
+                return Poll::Ready(Ok(if is_ready { Step::Ready } else { Step::Advanced }));
             }
         }
-        Poll::Ready(Ok(None))
+        Poll::Ready(Ok(Step::NeedsInput))
     }
 
-    /// Runs the filters until more bytes or the end are ready. Returns `false` if that takes more input. Cancel safe.
+    /// Runs the filters until more bytes or the end are ready. Returns `false` if that takes more input. It is cancel
+    /// safe.
     ///
     /// # Errors
     /// If a filter has failed. The message must be aborted.
@@ -129,8 +141,9 @@ impl BodyStream {
                 tokio::task::yield_now().await;
             }
             match poll_fn(|cx| self.poll_step(cx)).await? {
-                Some(false) => {}
-                stepped => return Ok(stepped.is_some()),
+                Step::Ready => return Ok(true),
+                Step::Advanced => {}
+                Step::NeedsInput => return Ok(false),
             }
         }
     }
@@ -153,7 +166,7 @@ impl BodyStream {
         &self.ready.data
     }
 
-    /// The same, to share without a copy.
+    /// The bytes that are ready, in a form that can be shared without a copy.
     pub fn ready_bytes(&self) -> &Bytes {
         &self.ready.data
     }
@@ -168,7 +181,7 @@ impl BodyStream {
         self.is_closed && !self.has_filters()
     }
 
-    /// Whether it is complete, and has neither bytes nor trailers left.
+    /// Whether the body is complete, and has neither bytes nor trailers left.
     pub fn is_empty(&self) -> bool {
         self.is_complete() && self.ready.data.is_empty() && !matches!(self.ready.end, Some(Some(_)))
     }
@@ -183,7 +196,7 @@ impl BodyStream {
         self.is_transformed || self.growth.is_some()
     }
 
-    /// Whether it is complete, and has trailers.
+    /// Whether the body is complete and has trailers.
     pub fn has_trailers(&self) -> bool {
         matches!(self.ready.end, Some(Some(_)))
     }
@@ -196,10 +209,10 @@ impl BodyStream {
     /// The length after all edits, if it is known, given the length that the sender has declared. Call it before
     /// [`BodyStream::take`].
     pub fn length(&self, declared: Option<u64>) -> Option<u64> {
-        match self.is_transformed {
-            true => self.is_complete().then_some(self.ready.data.len() as u64),
-            false => declared?.checked_add_signed(self.growth.unwrap_or_default()),
+        if !self.is_transformed {
+            return declared?.checked_add_signed(self.growth.unwrap_or_default());
         }
+        if self.is_complete() { Some(self.ready.data.len() as u64) } else { None }
     }
 
     /// Removes the bytes that are ready.
@@ -208,7 +221,8 @@ impl BodyStream {
         std::mem::take(&mut self.ready.data)
     }
 
-    /// Like [`BodyStream::take_data`]. If they end the body, also returns that, with the trailers if any.
+    /// Removes the bytes that are ready. The second value is `Some` if they end the body, and then holds the trailers,
+    /// if any.
     pub fn take(&mut self) -> (Bytes, Option<Option<HeaderMap>>) {
         (self.take_data(), self.ready.end.take())
     }
@@ -222,10 +236,13 @@ impl BodyStream {
         self.ready = Chunk { data, end };
     }
 
-    /// A copy that shares the bytes. `None` while a filter holds a part of them.
+    /// Returns a copy that shares the bytes, or `None` while a filter holds a part of them.
     pub fn try_clone(&self) -> Option<BodyStream> {
+        if self.has_filters() {
+            return None;
+        }
         let ready = Chunk { data: self.ready.data.clone(), end: self.ready.end.clone() };
-        (!self.has_filters()).then(|| BodyStream { ready, filters: Vec::new(), buffering: None, ..*self })
+        Some(BodyStream { ready, filters: Vec::new(), buffering: None, ..*self })
     }
 
     /// Replaces the first `len` bytes that are ready.

@@ -5,6 +5,7 @@ use http::HeaderMap;
 
 use crate::{BodyFilter, BodyStream, Decoder, Encoder, FilterError, MAX_CHUNK, metadata};
 
+/// Passes `input` through a filter in chunks of `size` bytes, followed by digest trailers that it must remove.
 async fn filter(
     filter: impl BodyFilter + 'static,
     input: &[u8],
@@ -15,14 +16,12 @@ async fn filter(
     let mut output = Vec::new();
     stream.transform(filter);
     while !stream.is_complete() {
-        match stream.run_filters().await? {
-            true => output.push(stream.take_data()),
-            false => match chunks.next() {
-                Some(chunk) => stream.push(Bytes::copy_from_slice(chunk)),
-                None => {
-                    stream.close(Some(HeaderMap::from_iter(metadata::DIGESTS.map(|name| (name, 1.into())))))
-                }
-            },
+        if stream.run_filters().await? {
+            output.push(stream.take_data());
+        } else if let Some(chunk) = chunks.next() {
+            stream.push(Bytes::copy_from_slice(chunk));
+        } else {
+            stream.close(Some(HeaderMap::from_iter(metadata::DIGESTS.map(|name| (name, 1.into())))));
         }
     }
     assert!(stream.is_empty() || input.is_empty(), "digests remain");
