@@ -102,7 +102,10 @@ impl Connection {
 
     async fn was_closed_while_idle(&self, attempt: &Attempt) -> bool {
         let is_idle = self.last_success.lock().elapsed() >= CHECK_AFTER;
-        let Some(Ok(link)) = attempt.get().filter(|_| is_idle) else { return false };
+        if !is_idle {
+            return false;
+        }
+        let Some(Ok(link)) = attempt.get() else { return false };
         // Any reply will do, including that of an ACL without PING.
         redis::cmd("PING").exec_async(&mut link.connection.clone()).await.is_err_and(|e| e.is_io_error())
     }

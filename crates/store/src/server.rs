@@ -70,8 +70,9 @@ impl Server {
         let failed = |error: std::io::Error| format!("{}: {}", self.info.addr(), describe(&error));
         let addrs = lookup_host((host, port)).await.map_err(failed)?;
         let stream = piko_net::dial::connect(addrs, None).await.map_err(failed)?;
-        let Some(tls) = tls.filter(|_| self.uses_tls).map(LiveClientTls::current) else {
-            return self.handshake(stream).await;
+        let tls = match tls {
+            Some(tls) if self.uses_tls => tls.current(),
+            _ => return self.handshake(stream).await,
         };
         let name = tls.server_name.or_else(|| ServerName::try_from(host.to_owned()).ok());
         let name = name.ok_or("the host is not a valid TLS server name; set store.tls.server_name")?;
