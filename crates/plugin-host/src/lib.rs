@@ -1,10 +1,20 @@
 //! Host for WebAssembly plugins that authorize, modify and route requests.
 //!
-//! The contracts are in `wit/`. [`Host`] loads the configured plugins (`source` reads, `component` validates and compiles,
-//! `cache` stores the result) and holds the current [`Chain`]. A request keeps one chain in its [`Exchange`], so all its
-//! hooks see the same versions. Each call takes an `instance` from a `pool` and has a deadline, a memory limit and a
-//! `subject` whose edits are discarded if it fails. It reaches the outside only through its `grants`, and may `wait` for
-//! them. `fairness` and the circuit `breaker` keep one client from failing the others.
+//! The contracts are in `wit/`. [`Host`] loads the configured plugins and holds the current [`Chain`]. A request keeps
+//! one chain in its [`Exchange`], so all its hooks see the same versions.
+//!
+//! A call of a hook passes through these modules, which is also a good order to read them in:
+//!
+//! 1. `exchange` decides which hook runs next, and describes the call in a `Subject`.
+//! 2. `version` is the loaded plugin. It counts and logs failures, and applies `on_error`.
+//! 3. `instances` admits the call, takes an instance from the pool and runs it.
+//! 4. `call` has the state of the running call, with its deadline, its memory limit and its edits.
+//! 5. `imports` implements the functions that the plugin calls. They reach the outside only through its `grants`.
+//!
+//! If the call succeeds, `exchange` applies its edits. Otherwise they are discarded.
+//!
+//! Beside that path, `load` reads, validates, compiles and caches components, `cpu` accounts for their time, and
+//! `isolation` has the fair queues and the circuit breaker that keep one client from failing the others.
 //!
 //! The crate is independent of Pingora and the cluster: the node supplies heads and a [`Directory`], and applies the
 //! edits, which [`RequestHooks`] append to its log. No other crate depends on wasmtime.
@@ -40,7 +50,7 @@ pub use contract::head::{
     Certificate, Completion, Generation, Listener, Protocol, RequestHead, ResponseHead, TlsInfo,
 };
 pub use contract::hooks::Hooks;
-#[doc(hidden)] // The name up to release 0.3.0, in `piko_gateway::plugin_host`.
+#[doc(hidden)] // `piko_gateway::plugin_host` has released the type under this name.
 pub use contract::overlay::LocalResponse as Answer;
 pub use contract::overlay::LocalResponse;
 pub use contract::released::Hook;

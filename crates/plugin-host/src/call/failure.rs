@@ -26,7 +26,7 @@ impl Failed {
         Failed { cause, detail: detail.into() }
     }
 
-    /// A verdict that asks for a hook which the plugin lacks.
+    /// Returns the failure of a call that requests a body, although the plugin lacks the hook that would receive it.
     pub(crate) fn missing_hook(hook: Hook) -> Failed {
         Failed::new(Cause::Invalid, format!("requested a body, but has no {}", hook.name()))
     }
@@ -40,9 +40,9 @@ impl Failed {
         failed
     }
 
-    /// An error that a hook returned.
+    /// Classifies an error that a hook has returned.
     pub(crate) fn of_error(message: &str, state: &State) -> Failed {
-        // An SDK catches the exception of a failed allocation.
+        // An SDK catches the exception of a failed allocation, and returns it like any other error.
         if state.limiter.refused {
             let detail = format!("{}: {}", out_of_memory(state), state.redact(message));
             return Failed::new(Cause::Memory, truncate(&detail));
@@ -65,19 +65,23 @@ fn cause_of(e: &wasmtime::Error, state: &State) -> Failed {
             format!("took longer than its timeout in {hook}, with a budget of {budget:.0?} of CPU time"),
         );
     }
+
     if let Some(limit) = e.downcast_ref::<LimitExceeded>() {
         let cause = if matches!(limit, LimitExceeded::Waiting) { Cause::Busy } else { Cause::Limit };
         return Failed::new(cause, limit.to_string());
     }
+
     // A guest usually traps when an allocation fails; report the limit as the cause.
     if state.limiter.refused {
         return Failed::new(Cause::Memory, out_of_memory(state));
     }
+
     // wasmtime has no type for this error, so match its message.
     if e.root_cause().to_string().contains("fuel allocated for hostcalls has been exhausted") {
         let max = state.max_hostcall_bytes();
         return Failed::new(Cause::Invalid, format!("passed more than {max} bytes to the node in one call"));
     }
+
     match e.downcast_ref::<wasmtime::Trap>() {
         Some(trap) => Failed::new(Cause::Trap, trap.to_string()),
         None => Failed::new(Cause::Trap, format!("{:#}", e.root_cause())),

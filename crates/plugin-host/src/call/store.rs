@@ -33,12 +33,12 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Returns at once in `init`.
+    /// Suspends the running call. Returns at once in `init`, which must not wait.
     pub(crate) async fn sleep_for(&mut self, duration: Duration) -> Result<(), LimitExceeded> {
         if self.subject.hook.is_none() {
             return Ok(());
         }
-        self.waits.sleep((&self.wait_limits, &self.shared), &mut self.clock, duration).await
+        self.waits.sleep(&self.wait_limits, &self.shared, &mut self.clock, duration).await
     }
 
     /// Removes the secrets and the token from text that the running call has written.
@@ -46,7 +46,8 @@ impl State {
         self.grants.redact(text, self.subject.request.as_deref())
     }
 
-    /// Maximum bytes that the plugin may pass to the host at once. Checked before anything is copied.
+    /// Returns the maximum bytes that the plugin may pass to the host at once. The limit is checked before anything is
+    /// copied.
     pub(crate) fn max_hostcall_bytes(&self) -> usize {
         self.limiter.max.min(self.max_output + HOSTCALL_OVERHEAD)
     }
@@ -56,24 +57,15 @@ impl State {
 pub(crate) struct Limiter {
     pub(crate) max: usize,
     pub(crate) used: usize,
-    /// What it used after `init`.
+    /// The memory that the instance used when `init` returned.
     initial: usize,
+    /// Whether the instance has been refused more memory.
     pub(crate) refused: bool,
     memory: IntGauge,
     instances: IntGauge,
 }
 
 impl Limiter {
-    pub(crate) fn initialized(&mut self) {
-        self.initial = self.used;
-        self.refused = false;
-    }
-
-    /// Whether the next call might run out of memory because of earlier ones. Linear memory never shrinks.
-    pub(crate) fn is_near_limit(&self) -> bool {
-        self.refused || self.max - self.used < (self.max - self.initial) / 4
-    }
-
     pub(crate) fn new(max: usize, shared: &Shared) -> Self {
         shared.instances.inc();
         Limiter {
@@ -84,6 +76,17 @@ impl Limiter {
             memory: shared.memory.clone(),
             instances: shared.instances.clone(),
         }
+    }
+
+    /// Records that `init` has returned, which sets the baseline for [`Limiter::is_near_limit`].
+    pub(crate) fn initialized(&mut self) {
+        self.initial = self.used;
+        self.refused = false;
+    }
+
+    /// Whether the next call might run out of memory because of earlier ones. Linear memory never shrinks.
+    pub(crate) fn is_near_limit(&self) -> bool {
+        self.refused || self.max - self.used < (self.max - self.initial) / 4
     }
 }
 

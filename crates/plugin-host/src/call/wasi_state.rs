@@ -12,7 +12,7 @@ const MAX_HANDLES: u32 = 1024;
 /// The host type of every WASI resource. Its representation is a [`Kind`], or the ID of a timer.
 pub(super) struct Handle;
 
-/// The representation of a handle.
+/// The representation of a handle that is not a timer.
 #[derive(Clone, Copy)]
 pub(super) enum Kind {
     Stdin,
@@ -25,12 +25,13 @@ pub(super) enum Kind {
 #[derive(Default)]
 pub(crate) struct WasiState {
     handles: u32,
-    /// Deadlines on the monotonic clock, by ID.
+    /// The deadline of each timer on the monotonic clock, by the timer's ID.
     timers: HashMap<u32, Duration>,
     next_timer: u32,
     pub(super) stdout: Vec<u8>,
     pub(super) stderr: Vec<u8>,
-    /// The first part of this call's stderr, if it has been flushed. Go prints the cause before all its goroutines.
+    /// The first part of this call's stderr, if it has been flushed. It is kept for the failure's message, because Go
+    /// prints the cause of a panic before the stacks of all its goroutines.
     pub(super) stderr_start: Option<Vec<u8>>,
 }
 
@@ -45,12 +46,13 @@ impl WasiState {
 
     pub(super) fn open_timer(&mut self, deadline: Duration) -> wasmtime::Result<(Resource<Handle>,)> {
         self.open(Kind::Pollable)?;
+        // Timer IDs start above the values of `Kind`, with which they share the handle's representation.
         self.next_timer = self.next_timer.wrapping_add(1).max(Kind::Pollable as u32 + 1);
         self.timers.insert(self.next_timer, deadline);
         Ok((Resource::new_own(self.next_timer),))
     }
 
-    /// When a pollable is ready. All but timers always are.
+    /// Returns the time at which a pollable is ready. Any pollable that is not a timer is always ready.
     pub(super) fn deadline(&self, pollable: &Resource<Handle>) -> Duration {
         self.timers.get(&pollable.rep()).copied().unwrap_or_default()
     }

@@ -43,7 +43,7 @@ impl Cipher {
 mod tests {
     use super::*;
 
-    /// Test cases 2 and 14 of McGrew and Viega, "The Galois/Counter Mode of Operation".
+    /// The vectors are test cases 2 and 14 of McGrew and Viega, "The Galois/Counter Mode of Operation".
     #[test]
     fn matches_the_published_vectors() {
         for (algorithm, key, expected) in [

@@ -1,4 +1,4 @@
-//! The `crypto` interface.
+//! The `crypto` interface: digests, HMACs, signatures and authenticated encryption.
 
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -71,6 +71,7 @@ impl crypto::Host for State {
     }
 }
 
+/// Returns the HMAC algorithm for the name of a hash. It also provides the plain digest.
 fn algorithm(hash: &str) -> Result<hmac::Algorithm, CryptoError> {
     match hash {
         "SHA-1" => Ok(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY),
@@ -81,7 +82,7 @@ fn algorithm(hash: &str) -> Result<hmac::Algorithm, CryptoError> {
     }
 }
 
-/// The key must be of the algorithm's type, because the name may come from a token.
+/// Checks a signature. The key must be of the algorithm's type, because the algorithm's name may come from a token.
 fn verify(algorithm: &str, key: &[u8], data: &[u8], signature: &[u8]) -> Result<bool, CryptoError> {
     let rsa = |parameters| match PublicKey::parse(key) {
         Some(PublicKey::Rsa { n, e }) if RSA_MODULUS.contains(&n.len()) => {
@@ -124,6 +125,7 @@ fn sign(algorithm: &str, key: &[u8], data: &[u8]) -> Result<Vec<u8>, CryptoError
         pair.sign(padding, &random, data, &mut signature).ok().map(|()| signature)
     };
     let ecdsa = |curve| Some(key.as_ref()?.ecdsa(curve)?.sign(&random, data).ok()?.as_ref().to_vec());
+
     let signature = match algorithm {
         "RS256" => rsa(&ring_signature::RSA_PKCS1_SHA256),
         "RS384" => rsa(&ring_signature::RSA_PKCS1_SHA384),

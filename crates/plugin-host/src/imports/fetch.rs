@@ -1,4 +1,4 @@
-//! The `fetch` interface.
+//! The `fetch` interface: requests to the backends that the operator has granted.
 
 use std::sync::Arc;
 
@@ -13,6 +13,7 @@ use crate::grants::coalesce::{CallFlights, Fetched, Joined};
 use crate::node::directory::SendError;
 
 impl State {
+    /// Counts a request toward `max_fetches`. Traps beyond that limit, and in `init`.
     fn count_fetch(&mut self) -> wasmtime::Result<()> {
         if self.subject.hook.is_none() {
             return Err(format_err!("called fetch; use on-tick to load data from a backend"));
@@ -22,22 +23,23 @@ impl State {
 
     fn prepare(&self, backend: &str, request: FetchRequest) -> Result<(Arc<Backend>, Prepared), FetchError> {
         let backend = self.grants.backends.get(backend).ok_or(FetchError::UnknownBackend)?;
-        Ok((backend.clone(), backend.prepare(request, self.subject.read(|head| head.generation))?))
+        let generation = self.subject.read(|head| head.generation);
+        let prepared = backend.prepare(request, generation)?;
+        Ok((backend.clone(), prepared))
     }
 
-    /// Returns `None` if too many calls are waiting.
+    /// Sends the request, or shares the response of an identical one. Returns `None` if too many calls are waiting.
     async fn wait_for_response(&mut self, backend: Arc<Backend>, prepared: Prepared) -> Option<Fetched> {
-        let limits = (&*self.wait_limits, &*self.shared);
         let send = backend.send(prepared.request);
         let Some(digest) = prepared.digest else {
-            return self.waits.wait(limits, &mut self.clock, send).await;
+            return self.waits.wait(&self.wait_limits, &self.shared, &mut self.clock, send).await;
         };
         // The call joins before it waits, so that a call that is counted as waiting gets the shared response.
         match self.waits.flights.get_or_insert_default().join(&self.grants.flights, digest) {
             Joined::Arrived(response) => Some(Ok(response)),
             Joined::InFlight(flight) => {
                 let response = async move { flight.response(send).await };
-                self.waits.wait(limits, &mut self.clock, response).await
+                self.waits.wait(&self.wait_limits, &self.shared, &mut self.clock, response).await
             }
         }
     }
@@ -47,12 +49,15 @@ impl State {
         let result = self.wait_for_response(backend, request).await;
         let is_healthy = matches!(&result, Some(Ok(response)) if !response.status().is_server_error());
         self.waits.dependency_failed |= !is_healthy;
-        let response = result.ok_or_else(|| self.overloaded(name))?.map_err(|e| match e {
+
+        let Some(fetched) = result else { return Err(self.overloaded(name)) };
+        let response = fetched.map_err(|e| match e {
             SendError::Timeout => FetchError::Timeout,
             SendError::TooLarge => FetchError::TooLarge,
             SendError::Unreachable(_) => FetchError::Unreachable,
         })?;
-        // Without reserved headers, so that the plugin can return the response as its own.
+
+        // Reserved headers are left out, so that the plugin can return the response as its own.
         let headers = response.headers().iter().filter(|(name, _)| !is_reserved(name));
         Ok(Response {
             status: response.status().as_u16(),
@@ -61,10 +66,13 @@ impl State {
         })
     }
 
+    /// Sends a request in the background, and discards its response.
     fn fetch_detached(&mut self, name: &str, request: FetchRequest) -> Result<(), FetchError> {
         let (backend, Prepared { request, digest }) = self.prepare(name, request)?;
-        let permit = self.wait_limits.detached.try_acquire(self.waits.client);
-        let permit = permit.ok_or_else(|| self.overloaded(name))?;
+        let Some(permit) = self.wait_limits.detached.try_acquire(self.waits.client) else {
+            return Err(self.overloaded(name));
+        };
+
         let joined = digest.map(|digest| CallFlights::default().join(&self.grants.flights, digest));
         self.shared.env.spawn(async move {
             // The backend logs and counts failures.
@@ -78,6 +86,7 @@ impl State {
         Ok(())
     }
 
+    /// Counts a request that a limit has refused, and returns its error.
     fn overloaded(&self, backend: &str) -> FetchError {
         self.shared.count_fetch(backend, "overloaded");
         FetchError::Overloaded

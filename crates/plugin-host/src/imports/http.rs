@@ -25,6 +25,7 @@ impl State {
         self.shared.env.directory.endpoint(tenant.as_deref(), name)
     }
 
+    /// Reads the request's headers. They are in the subject's overlay only in a hook that may edit them.
     fn request_headers<T: Default>(&self, read: impl FnOnce(&HeaderOverlay) -> T) -> T {
         if self.subject.edits_request_headers() {
             return read(&self.subject.overlay);
@@ -189,7 +190,7 @@ impl wit::HostRequest for State {
         self.subject.state_mut().set_log_field(key, value)
     }
 
-    /// A borrowed handle: there is nothing to free.
+    /// Does nothing, because the handle is borrowed.
     fn drop(&mut self, _: Req) -> wasmtime::Result<()> {
         Ok(())
     }

@@ -14,6 +14,13 @@ use crate::node::kv::{MAX_KEY, MAX_VALUE};
 
 type KvResult<T> = wasmtime::Result<Result<T, KvError>>;
 
+/// What a write does if its key already has a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfPresent {
+    Replace,
+    Keep,
+}
+
 impl State {
     /// Runs an operation on the shared store. Returns `None` if the node's memory should be used instead.
     async fn on_store<T, F>(
@@ -31,6 +38,7 @@ impl State {
         let Some(store) = self.shared.env.store.as_ref().and_then(|store| store.current()) else {
             return Ok(None);
         };
+
         if self.subject.hook.is_none() {
             return Err(format_err!("used the shared store; use on-tick to prepare data"));
         }
@@ -38,12 +46,14 @@ impl State {
         if key.len() > MAX_KEY {
             return Ok(Some(Err(KvError::TooLarge)));
         }
+
         // A plugin's name has no colon, so it cannot reach another plugin's keys.
         let operation = Box::pin(operation(store.clone(), format!("plugin:{}:{key}", self.shared.name)));
-        let limits = (&*self.wait_limits, &*self.shared);
-        Ok(match self.waits.wait(limits, &mut self.clock, operation).await {
+        let result = self.waits.wait(&self.wait_limits, &self.shared, &mut self.clock, operation).await;
+        Ok(match result {
             Some(Ok(value)) => Some(Ok(value)),
             Some(Err(StoreError::NotACounter)) => Some(Err(KvError::NotACounter)),
+            // The store has failed, or too many calls are waiting.
             _ if store.fails_open() => None,
             _ => {
                 self.waits.dependency_failed = true;
@@ -52,22 +62,28 @@ impl State {
         })
     }
 
+    /// Stores a value, and returns whether it was written.
     async fn write(
         &mut self,
         key: String,
         value: Vec<u8>,
         ttl_ms: Option<u64>,
-        if_absent: bool,
+        if_present: IfPresent,
     ) -> KvResult<bool> {
         if value.len() > MAX_VALUE {
             return Ok(Err(KvError::TooLarge));
         }
+
+        let if_absent = if_present == IfPresent::Keep;
         let set = |store: Arc<Store>, key: String| {
             let value = value.clone();
             async move { store.set(&key, &value, ttl_ms.map(Duration::from_millis), if_absent).await }
         };
         let shared = self.on_store(&key, set).await?;
-        Ok(shared.unwrap_or_else(|| self.shared.kv.set(key, value, ttl_ms, if_absent)))
+        match shared {
+            Some(result) => Ok(result),
+            None => Ok(self.shared.kv.set(key, value, ttl_ms, if_absent)),
+        }
     }
 }
 
@@ -79,11 +95,11 @@ impl kv::Host for State {
 
     async fn set(&mut self, key: String, value: Vec<u8>, ttl_ms: Option<u64>) -> KvResult<()> {
         self.subject.seen.stored = true;
-        Ok(self.write(key, value, ttl_ms, false).await?.map(drop))
+        Ok(self.write(key, value, ttl_ms, IfPresent::Replace).await?.map(drop))
     }
 
     async fn set_if_absent(&mut self, key: String, value: Vec<u8>, ttl_ms: Option<u64>) -> KvResult<bool> {
-        self.write(key, value, ttl_ms, true).await
+        self.write(key, value, ttl_ms, IfPresent::Keep).await
     }
 
     async fn delete(&mut self, key: String) -> KvResult<()> {
@@ -95,18 +111,23 @@ impl kv::Host for State {
     async fn increment(&mut self, key: String, delta: i64, ttl_ms: Option<u64>) -> KvResult<i64> {
         let ttl = ttl_ms.map(Duration::from_millis);
         let shared = self.on_store(&key, |store, key| async move { store.increment(&key, delta, ttl).await });
-        Ok(shared.await?.unwrap_or_else(|| self.shared.kv.increment(key, delta, ttl_ms)))
+        match shared.await? {
+            Some(result) => Ok(result),
+            None => Ok(self.shared.kv.increment(key, delta, ttl_ms)),
+        }
     }
 }
 
 impl counters::Host for State {
     async fn add(&mut self, key: String, delta: u64, window_ms: u64) -> KvResult<Count> {
-        /// Keeps a window's counter for nodes whose clocks are behind.
+        /// The time for which a counter outlives its window, for nodes whose clocks are behind.
         const CLOCK_SKEW_MS: u64 = 1000;
+
         let now = self.shared.env.clock.wall().as_millis() as u64;
         let window_ms = window_ms.max(1);
         let reset_ms = window_ms - now % window_ms;
         let key = format!("{key}@{window_ms}:{}", now / window_ms);
+
         let delta = i64::try_from(delta).unwrap_or(i64::MAX);
         let ttl_ms = reset_ms.saturating_add(CLOCK_SKEW_MS);
         let value = kv::Host::increment(self, key, delta, Some(ttl_ms)).await?;

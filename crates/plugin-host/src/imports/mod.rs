@@ -1,4 +1,9 @@
-//! Host implementations of the interfaces that plugins import. `v1` maps contract 0.1 onto those of 0.2.
+//! The host's implementations of the interfaces that plugins import.
+//!
+//! Each is a trait that `contract::bindings` generates, implemented for the call's `State`. Start with `http`, which
+//! reads and edits the request and the response. `body`, `fetch`, `kv` and `crypto` are named after their interfaces,
+//! and `node` has the small ones. `aead`, `private_key` and `public_key` serve `crypto`. `v1` maps contract 0.1 onto
+//! the interfaces of 0.2.
 
 mod aead;
 mod body;

@@ -56,7 +56,7 @@ impl clock::Host for State {
 impl random::Host for State {
     fn bytes(&mut self, len: u32) -> Vec<u8> {
         let mut bytes = vec![0; len.min(MAX_RANDOM) as usize];
-        // A CSPRNG that the operating system seeds.
+        // `rand::rng` is a CSPRNG that the operating system seeds.
         rand::rng().fill_bytes(&mut bytes);
         bytes
     }
@@ -84,8 +84,8 @@ impl router::Host for State {
             // `init` must not wait.
             UpstreamIds::Queried(_) if self.subject.hook.is_none() => Vec::new(),
             UpstreamIds::Queried(query) => {
-                let limits = (&*self.wait_limits, &*self.shared);
-                self.waits.wait(limits, &mut self.clock, query).await.ok_or(LimitExceeded::Waiting)?
+                let ids = self.waits.wait(&self.wait_limits, &self.shared, &mut self.clock, query).await;
+                ids.ok_or(LimitExceeded::Waiting)?
             }
         };
         ids.truncate(MAX_LISTED);
@@ -107,7 +107,8 @@ impl files::Host for State {
     fn read(&mut self, name: String, offset: u64, len: u32) -> Option<Vec<u8>> {
         let file = self.grants.files.get(&name)?;
         let rest = usize::try_from(offset).ok().and_then(|offset| file.get(offset..)).unwrap_or_default();
-        Some(rest[..rest.len().min(len.min(MAX_READ) as usize)].to_vec())
+        let len = rest.len().min(len.min(MAX_READ) as usize);
+        Some(rest[..len].to_vec())
     }
 }
 

@@ -51,7 +51,7 @@ impl PrivateKey {
         }
     }
 
-    /// Fails for a key on another curve.
+    /// Returns `None` for a key that is not on the algorithm's curve.
     pub(super) fn ecdsa(&self, algorithm: &'static EcdsaSigningAlgorithm) -> Option<EcdsaKeyPair> {
         let random = SystemRandom::new();
         let (private, public) = match self {
@@ -60,6 +60,7 @@ impl PrivateKey {
                 Err(_) => sec1(der)?,
             },
             PrivateKey::Jwk(jwk) => {
+                // The byte 4 starts a point in SEC 1's uncompressed form.
                 (jwk_field(jwk, "d")?, [vec![4], jwk_field(jwk, "x")?, jwk_field(jwk, "y")?].concat())
             }
         };
@@ -77,7 +78,7 @@ impl PrivateKey {
     }
 }
 
-/// The scalar and the point of an `ECPrivateKey` (RFC 5915, section 3).
+/// Returns the scalar and the point of an `ECPrivateKey` (RFC 5915, section 3).
 fn sec1(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut rest = Any::from_der(der).ok()?.1.data;
     let mut private = None;
@@ -85,7 +86,7 @@ fn sec1(der: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
     while let Ok((next, field)) = Any::from_der(rest) {
         match field.tag() {
             Tag::OctetString => private = Some(field.data),
-            // A bit string, which starts with the number of its unused bits.
+            // The public key is a bit string, whose first byte is the number of its unused bits.
             Tag(1) => public = Any::from_der(field.data).ok()?.1.data.get(1..),
             _ => {}
         }

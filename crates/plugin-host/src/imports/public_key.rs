@@ -6,11 +6,12 @@ use serde_json::Value;
 use x509_parser::oid_registry::{OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_SIG_ED25519};
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, parse_x509_pem};
 
-/// Bounds the parsers' work. An RSA key of 8,192 bits with a certificate chain in its JWK is smaller.
+/// Maximum size of a key in bytes, which bounds the parsers' work. An RSA key of 8,192 bits with a certificate chain in
+/// its JWK is smaller.
 pub(super) const MAX_KEY: usize = 32 << 10;
 
 pub(super) enum PublicKey {
-    /// Big-endian, without leading zeros.
+    /// The modulus and the exponent, both big-endian and without leading zeros.
     Rsa {
         n: Vec<u8>,
         e: Vec<u8>,
@@ -25,6 +26,7 @@ pub(super) enum Curve {
     Ed25519,
 }
 
+/// Decodes a base64url member of a JWK, with or without padding.
 pub(super) fn jwk_field(jwk: &Value, name: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(jwk[name].as_str()?.trim_end_matches('=')).ok()
 }
@@ -41,7 +43,7 @@ impl PublicKey {
 
     fn from_jwk(jwk: &Value) -> Option<PublicKey> {
         let field = |name| jwk_field(jwk, name);
-        // SEC 1's uncompressed form.
+        // The byte 4 starts a point in SEC 1's uncompressed form.
         let point = |curve| Some(PublicKey::Point(curve, [vec![4], field("x")?, field("y")?].concat()));
         match jwk["crv"].as_str() {
             None => Some(PublicKey::rsa(&field("n")?, &field("e")?)),

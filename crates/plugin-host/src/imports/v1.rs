@@ -23,6 +23,7 @@ macro_rules! delegate {
     };
 }
 
+/// Implements the methods that a request and a response have in common.
 macro_rules! header_methods {
     ($to:path, $handle:ty) => {
         delegate! { $to:
@@ -102,7 +103,9 @@ impl kv::Host for State {
     }
 
     fn set(&mut self, key: String, value: Vec<u8>, ttl_ms: Option<u64>) -> Result<(), kv::KvError> {
-        Ok(self.shared.kv.set(key, value, ttl_ms, false).map(drop)?)
+        let if_absent = false;
+        self.shared.kv.set(key, value, ttl_ms, if_absent)?;
+        Ok(())
     }
 
     fn delete(&mut self, key: String) {

@@ -15,7 +15,7 @@ use crate::load::component::{CompiledPlugin, Contract};
 
 type Req = Resource<RequestRes>;
 type Resp = Resource<ResponseRes>;
-/// A hook of contract 0.2. `None` if the component does not export it.
+/// A hook of contract 0.2, or `None` if the component does not export it.
 pub(crate) type Export<P, T> = Option<TypedFunc<P, (Result<T, String>,)>>;
 
 #[derive(Default)]
@@ -38,7 +38,7 @@ pub(crate) struct Exports {
 }
 
 impl Exports {
-    /// Fails if a function has the wrong type.
+    /// Looks up the hooks that the component exports. Fails if one has the wrong type.
     pub(crate) fn new(
         compiled: &CompiledPlugin,
         instance: Instance,
@@ -71,7 +71,7 @@ impl Exports {
     }
 }
 
-/// The handle passed to a hook. A call sees only one request and one response.
+/// Returns the handle to pass to a hook. It needs no ID, because a call sees only one request and one response.
 pub(crate) fn handle<T: 'static>() -> Resource<T> {
     Resource::new_borrow(0)
 }

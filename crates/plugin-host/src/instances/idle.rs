@@ -1,4 +1,4 @@
-//! Idle instance list. A thread prefers the instance it used last, which is still in its core's cache.
+//! The list of idle instances. A thread prefers the instance that it used last, which is still in its core's cache.
 
 use std::sync::atomic::AtomicBool;
 use std::thread::{self, ThreadId};
@@ -19,13 +19,16 @@ impl<T> Idle<T> {
         Idle(Mutex::new(Some(Vec::new())))
     }
 
-    /// Takes the calling thread's newest instance, or else the newest of any thread. Returns `None` only if none is idle.
+    /// Takes the calling thread's newest instance, or else the newest of any thread. Returns `None` only if none is
+    /// idle.
     pub(crate) fn take(&self) -> Option<T> {
         let own = THREAD.with(|id| *id);
         let mut idle = self.0.lock();
         let idle = idle.as_mut()?;
-        let at = idle.iter().rposition(|(thread, _)| *thread == own).or(idle.len().checked_sub(1))?;
-        Some(idle.remove(at).1)
+        let newest = idle.len().checked_sub(1)?;
+        let position = idle.iter().rposition(|(thread, _)| *thread == own).unwrap_or(newest);
+        let (_, instance) = idle.remove(position);
+        Some(instance)
     }
 
     /// Returns an instance to the list, or drops it if the list is closed.
@@ -35,7 +38,7 @@ impl<T> Idle<T> {
         }
     }
 
-    /// The number of instances, or `None` if the list is closed.
+    /// Returns the number of instances, or `None` if the list is closed.
     pub(crate) fn count(&self) -> Option<usize> {
         self.0.lock().as_ref().map(Vec::len)
     }
@@ -44,7 +47,8 @@ impl<T> Idle<T> {
     pub(crate) fn shrink(&self, keep: usize) {
         let mut idle = self.0.lock();
         let Some(list) = idle.as_mut() else { return };
-        let dropped: Vec<_> = list.drain(..list.len().saturating_sub(keep).div_ceil(10)).collect();
+        let surplus = list.len().saturating_sub(keep);
+        let dropped: Vec<_> = list.drain(..surplus.div_ceil(10)).collect();
         // Freeing an instance takes system calls, so unlock first.
         drop(idle);
         drop(dropped);
@@ -60,10 +64,12 @@ impl<T> Idle<T> {
 const SLOW_INIT: Duration = Duration::from_millis(20);
 const DEFAULT_SPARES: usize = 2;
 
-/// How many instances to keep idle, and the state of their preparation.
+/// The number of instances to keep idle, and the state of their preparation.
 pub(crate) struct Spares {
     pub(crate) count: usize,
+    /// The CPU time that the first instance took to initialize.
     pub(crate) init_time: Duration,
+    /// Whether a task is creating spares.
     pub(crate) is_preparing: AtomicBool,
     /// Signals that an instance has become idle.
     pub(crate) available: Notify,

@@ -18,10 +18,10 @@ use crate::instances::exports::Exports;
 use crate::load::component::{CompiledPlugin, LoadError};
 use crate::node::shared::Shared;
 
-/// Timeout for instantiation, including `init`. Python plugins take milliseconds.
+/// The timeout for instantiation, including `init`. Python plugins take milliseconds.
 const INIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// An instance and its store. Boxed because each call moves it several times.
+/// An instance and its store. It is always boxed, because each call moves it several times.
 pub(crate) struct Instance {
     pub(crate) store: Store<State>,
     pub(crate) exports: Exports,
@@ -34,6 +34,7 @@ pub(crate) struct Factory {
     pub(crate) grants: Arc<Grants>,
     pub(crate) wait_limits: Arc<WaitLimits>,
     pub(crate) shared: Arc<Shared>,
+    /// The argument for `init`.
     init: String,
     memory: usize,
     max_output: usize,
@@ -59,11 +60,12 @@ impl Factory {
         })
     }
 
-    /// The hooks that the plugin implements. A 0.2 plugin reports them from a temporary instance.
+    /// Returns the hooks that the plugin implements. A 0.2 plugin reports them from a temporary instance.
     pub(crate) async fn hooks(&self) -> Result<Hooks, LoadError> {
         let exported = |hook: &Hook| self.compiled.exports[*hook as usize].is_some();
         let Some(index) = self.compiled.hooks else { return Ok(Hook::all().filter(exported).collect()) };
         let (mut store, instance) = self.instantiate().await?;
+
         let hooks = instance.get_typed_func::<(), (HookSet,)>(&mut store, index).map_err(link)?;
         let (declared,) = hooks.call_async(&mut store, ()).await.map_err(|e| init_failed(&e, &mut store))?;
         let hooks = match self.compiled.more_hooks {
@@ -75,6 +77,7 @@ impl Factory {
                 with_more_hooks(declared, &names)?
             }
         };
+
         match Hook::all().find(|hook| hooks.contains(*hook) && !exported(hook)) {
             Some(hook) => Err(LoadError::Link(format!("reports {}, but does not export it", hook.name()))),
             None if hooks == Hooks::default() => Err(LoadError::NoHooks),
@@ -82,20 +85,24 @@ impl Factory {
         }
     }
 
+    /// Creates an instance and runs its `init`.
     pub(crate) async fn create(&self) -> Result<Box<Instance>, LoadError> {
         let (mut store, instance) = self.instantiate().await?;
         let init = instance.get_typed_func::<(&str,), (Result<(), String>,)>(&mut store, self.compiled.init);
         let init = init.map_err(link)?;
         let exports = Exports::new(&self.compiled, instance, &mut store);
         let exports = exports.map_err(link)?;
+
         let result = init.call_async(&mut store, (&self.init,)).await;
         let (result,) = result.map_err(|e| init_failed(&e, &mut store))?;
         wasi::flush(store.data_mut());
         result.map_err(|reason| LoadError::Refused(Failed::of_error(&reason, store.data()).detail))?;
+
         store.data_mut().limiter.initialized();
         Ok(Box::new(Instance { store, exports, calls: 0 }))
     }
 
+    /// Instantiates the component in a new store that has the plugin's limits.
     async fn instantiate(&self) -> Result<(Store<State>, wasmtime::component::Instance), LoadError> {
         let state = State {
             shared: self.shared.clone(),
@@ -109,6 +116,7 @@ impl Factory {
             waits: Default::default(),
             wasi: Default::default(),
         };
+
         let mut store = Store::new(self.compiled.pre.engine(), state);
         store.limiter(|state| &mut state.limiter);
         // A list can reference the same memory many times, and the host would copy it each time.
@@ -119,6 +127,7 @@ impl Factory {
             TickAction::TimedOut => Err(DeadlineExceeded.into()),
         });
         store.set_epoch_deadline(1);
+
         match self.compiled.pre.instantiate_async(&mut store).await {
             Ok(instance) => Ok((store, instance)),
             Err(e) => Err(init_failed(&e, &mut store)),
@@ -126,7 +135,7 @@ impl Factory {
     }
 }
 
-/// The hooks of a plugin that has these flags, and lists these names in `more-hooks`.
+/// Returns the hooks of a plugin that reports `flags`, and lists `names` in `more-hooks`.
 fn with_more_hooks(flags: HookSet, names: &[String]) -> Result<Hooks, LoadError> {
     let is_known =
         |name: &String| name == AUTHENTICATE_REPLACES_REQUEST || Hook::all().any(|hook| hook.name() == name);
@@ -134,11 +143,13 @@ fn with_more_hooks(flags: HookSet, names: &[String]) -> Result<Hooks, LoadError>
     if !names.iter().all(is_known) {
         return Err(LoadError::Link("reports a hook that this node does not know".into()));
     }
+
     let is_listed = |wanted: &str| names.iter().any(|name| name == wanted);
     let hooks = Hooks::declared(flags, |hook| is_listed(hook.name()));
     if !is_listed(AUTHENTICATE_REPLACES_REQUEST) {
         return Ok(hooks);
     }
+
     if !hooks.contains(Hook::Authenticate) || !hooks.contains(Hook::Request) {
         let message =
             format!("reports {AUTHENTICATE_REPLACES_REQUEST}, which needs on-authenticate and on-request");

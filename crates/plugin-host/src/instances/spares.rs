@@ -9,7 +9,8 @@ use crate::instances::instance::Instance;
 use crate::instances::pool::Pool;
 
 impl Pool {
-    /// Takes an idle instance, and replaces it in the background. Waits for one for as long as `init` would take.
+    /// Takes an idle instance, and replaces it in the background. If none is idle, waits for as long as `init` would
+    /// take.
     pub(crate) async fn take_spare(self: &Arc<Self>) -> Option<Box<Instance>> {
         let take = async {
             loop {
@@ -31,22 +32,29 @@ impl Pool {
 
     /// Creates the missing spares on the slow threads, one at a time.
     pub(crate) fn prepare_spares(self: &Arc<Self>) {
-        if !self.lacks_spares() || self.spares.is_preparing.swap(true, Relaxed) {
+        if !self.lacks_spares() {
             return;
         }
+        let was_preparing = self.spares.is_preparing.swap(true, Relaxed);
+        if was_preparing {
+            return;
+        }
+
         let pool = self.clone();
         self.factory.shared.env.runtime.spawn(async move {
             let _ticking = pool.runtime.ticking();
             let creator = pool.clone();
             let create = async move {
                 while creator.lacks_spares() {
-                    // A call that finds no instance creates one itself, and so reports a failure.
+                    // The error can be dropped, because a call that finds no instance creates one itself and reports
+                    // the failure.
                     let instance = creator.factory.create().await.ok()?;
                     creator.idle.put(instance);
                     creator.spares.available.notify_one();
                 }
                 Some(())
             };
+
             let is_complete = matches!(pool.runtime.run_slow(create).await, Ok(Some(())));
             pool.spares.is_preparing.store(false, Relaxed);
             // A call that took a spare after the last check has left its replacement to this task.

@@ -115,10 +115,12 @@ pub(super) fn define(
     }
 }
 
+/// Defines a function that opens one of the standard streams.
 fn stream(linker: &mut LinkerInstance<'_, State>, name: &str, kind: Kind) -> wasmtime::Result<()> {
     linker.func_wrap(name, move |mut store: Store<'_>, (): ()| store.data_mut().wasi.open(kind))
 }
 
+/// Defines a function that returns an empty list or `none`.
 fn empty<T: Default + Lower + 'static>(
     linker: &mut LinkerInstance<'_, State>,
     name: &str,

@@ -3,6 +3,9 @@
 //! Language runtimes import all of `wasi:cli` whether they use it or not, so file system and socket functions link but
 //! trap when called. This module replaces `wasmtime-wasi` so that the node contains no code that could give a plugin a
 //! file or a socket.
+//!
+//! Start with `functions`, which maps each imported name to its implementation. It leaves sleeping to `timers`, and
+//! stdout and stderr to `output`.
 
 mod functions;
 mod output;
@@ -18,7 +21,7 @@ pub(crate) use output::{flush, take_stderr};
 /// WASI packages that a plugin may import.
 pub(crate) const PACKAGES: [&str; 6] = ["cli", "clocks", "filesystem", "io", "random", "sockets"];
 
-/// The `package/interface` part of an import name, if it belongs to the supported subset.
+/// Returns the `package/interface` part of an import name, if the import belongs to the supported subset.
 pub(crate) fn interface(import: &str) -> Option<&str> {
     let (interface, version) = import.strip_prefix("wasi:")?.split_once('@')?;
     let (package, _) = interface.split_once('/')?;

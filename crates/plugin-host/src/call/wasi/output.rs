@@ -6,11 +6,16 @@ use crate::contract::bindings::api::log::{Host, Level};
 /// Maximum bytes per write, as reported by `check-write`, and the buffer size that triggers an early flush.
 pub(super) const MAX_WRITE: usize = 4 << 10;
 
+/// Buffers up to [`MAX_WRITE`] bytes of output. If that fills the buffer, logs it early, but keeps the start of stderr
+/// for [`take_stderr`].
 pub(super) fn write(state: &mut State, is_stderr: bool, bytes: &[u8]) {
     let buffer = if is_stderr { &mut state.wasi.stderr } else { &mut state.wasi.stdout };
     buffer.extend_from_slice(&bytes[..bytes.len().min(MAX_WRITE)]);
     if buffer.len() >= MAX_WRITE {
-        let start = state.wasi.stderr_start.take().or_else(|| is_stderr.then(|| state.wasi.stderr.clone()));
+        let mut start = state.wasi.stderr_start.take();
+        if start.is_none() && is_stderr {
+            start = Some(state.wasi.stderr.clone());
+        }
         flush(state);
         state.wasi.stderr_start = start;
     }
@@ -22,6 +27,7 @@ pub(crate) fn flush(state: &mut State) {
     if state.wasi.stdout.is_empty() && state.wasi.stderr.is_empty() {
         return;
     }
+
     let stdout = std::mem::take(&mut state.wasi.stdout);
     let stderr = std::mem::take(&mut state.wasi.stderr);
     for (level, bytes) in [(Level::Info, stdout), (Level::Warn, stderr)] {

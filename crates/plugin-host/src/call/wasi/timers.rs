@@ -1,4 +1,4 @@
-//! WASI's timers, which every language's sleep ends in. They wait like `clock.sleep`.
+//! WASI's timers, on which every language builds its sleep. They wait like `clock.sleep`.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use crate::call::wasi_state::Handle;
 type Store<'a> = StoreContextMut<'a, State>;
 type Pollable = Resource<Handle>;
 
+/// Defines a function of `wasi:io/poll`, or one that subscribes to the monotonic clock.
 pub(super) fn define(linker: &mut LinkerInstance<'_, State>, name: &str) -> wasmtime::Result<()> {
     let is_relative = name == "subscribe-duration";
     match name {
@@ -18,9 +19,12 @@ pub(super) fn define(linker: &mut LinkerInstance<'_, State>, name: &str) -> wasm
             linker.func_wrap(name, move |mut store: Store<'_>, (ns,): (u64,)| {
                 let state = store.data_mut();
                 let start = if is_relative { state.shared.env.clock.monotonic() } else { Duration::ZERO };
-                // `init` cannot wait.
-                let deadline = state.subject.hook.map(|_| start.saturating_add(Duration::from_nanos(ns)));
-                state.wasi.open_timer(deadline.unwrap_or_default())
+                let deadline = match state.subject.hook {
+                    Some(_) => start.saturating_add(Duration::from_nanos(ns)),
+                    // `init` cannot wait, so its timers are ready at once.
+                    None => Duration::ZERO,
+                };
+                state.wasi.open_timer(deadline)
             })
         }
         "[method]pollable.ready" => linker.func_wrap(name, |store: Store<'_>, (pollable,): (Pollable,)| {
@@ -45,6 +49,7 @@ async fn poll(state: &mut State, all: Vec<Pollable>) -> wasmtime::Result<Vec<u32
     if first > now {
         state.sleep_for(first - now).await?;
     }
+
     let ready = (0..).zip(deadlines).filter(|(_, deadline)| *deadline <= first.max(now));
     Ok(ready.map(|(index, _)| index).collect())
 }
