@@ -21,29 +21,32 @@ use crate::limits::BYTES_PER_TIMEOUT;
 
 /// Maximum size of a request target in bytes, unless the request has come with a longer one.
 const MAX_TARGET: usize = 8 << 10;
+/// Maximum length of a method that a plugin sets.
+const MAX_METHOD: usize = 32;
 /// Maximum fallback endpoints per request.
 pub(crate) const MAX_FALLBACKS: usize = 4;
 
-/// The input and edits of a call. Empty during `init`.
+/// The input and the edits of a call. It is empty during `init`.
 #[derive(Default)]
 pub(crate) struct Subject {
+    /// The hook that is called, or `None` during `init`.
     pub(crate) hook: Option<Hook>,
     /// The headers that the call may edit: the request's, the response's, or the trailers in `on-transform`.
     pub(crate) overlay: HeaderOverlay,
     pub(crate) request: Option<Arc<RequestHead>>,
     pub(crate) endpoint: Option<SmolStr>,
-    /// The call has set it, if only to the same.
+    /// Whether the call has set `endpoint`, even if only to the value that it had.
     pub(crate) has_set_endpoint: bool,
     pub(crate) status: StatusCode,
     /// The ID of the agent that has responded.
     pub(crate) upstream: Option<SmolStr>,
     /// The size of the body or chunk that the hook receives.
     pub(crate) body_len: usize,
-    /// More of the body follows.
+    /// Whether the hook receives only the start of the body.
     pub(crate) is_partial: bool,
     pub(crate) seen: Seen,
     pub(crate) retryable: Retryable,
-    /// Boxed because most calls make none.
+    /// The remaining edits. They are boxed because most calls make none.
     pub(crate) changes: Option<Box<Changes>>,
 }
 
@@ -51,85 +54,99 @@ pub(crate) struct Subject {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Retryable {
-    /// Not at all.
+    /// The call may not retry.
     #[default]
     No,
-    /// The node no longer has the body.
+    /// The call may retry only without the request's body, which the node no longer has.
     WithoutBody,
-    /// In either way.
+    /// The call may retry with or without the request's body.
     WithBody,
 }
 
-/// The headers that a call has read, which show that the plugin handles codings or ranges itself.
+/// What a call has read of a message's head, which shows whether the plugin handles codings or ranges itself.
 #[derive(Default, Clone, Copy)]
 pub(crate) struct Seen {
+    /// The call has read `Content-Encoding`.
     pub(crate) coding: bool,
+    /// The call has read `Content-Range`.
     pub(crate) range: bool,
+    /// The call has read the response's status.
     pub(crate) status: bool,
-    /// It has listed them.
+    /// The call has listed all of the response's headers.
     pub(crate) all: bool,
-    /// It has written to `cache` or `kv`.
+    /// The call has written to `cache` or `kv`.
     pub(crate) stored: bool,
 }
 
 impl Seen {
-    /// A cache stores an encoded body with its headers, and need not look for the coding.
+    /// Whether the plugin can be given an encoded body. A cache stores such a body with all its headers, so it need not
+    /// look for the coding.
     pub(crate) fn handles_coding(self) -> bool {
         self.coding || self.all && self.stored
     }
 
+    /// Records that the call has read the header with this name.
     pub(crate) fn note(&mut self, name: &str) {
         self.coding |= name.eq_ignore_ascii_case("content-encoding");
         self.range |= name.eq_ignore_ascii_case("content-range");
     }
 }
 
-/// The edits that contract 0.2 added.
+/// The edits that only contract 0.2 can make, and the state that only its hooks need.
 #[derive(Default)]
 pub(crate) struct Changes {
     pub(crate) method: Option<Method>,
     pub(crate) target: Option<PathAndQuery>,
     pub(crate) fallbacks: Option<Fallbacks>,
     pub(crate) upstream: Option<ChosenUpstream>,
-    /// The argument of `retry`.
-    pub(crate) retry: Option<bool>,
+    pub(crate) retry: Option<RetryRequest>,
     pub(crate) body: Option<Bytes>,
+    /// The edits that a request hook makes to the future response.
     pub(crate) response_headers: HeaderOverlay,
     pub(crate) state: Option<RequestState>,
+    /// The body hook accepts the start of a body that exceeds `max_body`.
     pub(crate) allows_partial: bool,
     /// The call requests `on-transform`.
     pub(crate) transforms: bool,
     /// This call of `on-transform` is the body's last.
     pub(crate) ends_body: bool,
-    /// CPU time that earlier chunks of the body have left unused, for the bytes that the transform holds back.
+    /// The CPU time that earlier chunks of the body have left unused. It pays for the bytes that the transform holds
+    /// back.
     pub(crate) credit: Duration,
-    /// The response must not become a success.
+    /// The response is a denial, which the call must not turn into a success.
     pub(crate) is_denial: bool,
     /// The instance that transforms the body, between its calls. Its type is erased, since an instance in turn
     /// holds a subject. The mutex only makes it `Sync`.
     pub(crate) instance: Option<Mutex<Box<dyn Any + Send>>>,
 }
 
-/// Endpoints to try after the first one fails.
+/// The arguments of `request.retry`.
+#[derive(Clone, Copy)]
+pub(crate) struct RetryRequest {
+    pub(crate) with_body: bool,
+}
+
+/// The endpoints to try after the first one fails.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Fallbacks {
-    /// In order, qualified with their tenants.
+    /// The endpoints in order, each qualified with its tenant.
     pub endpoints: Vec<String>,
     /// A request that is not idempotent may be sent again.
     pub any_method: bool,
 }
 
 impl Subject {
-    /// For a hook that may edit the request.
+    /// Returns the subject for a hook that may edit the request.
     pub(crate) fn request(hook: Hook, head: &Arc<RequestHead>) -> Subject {
         Subject { overlay: HeaderOverlay::new(head.headers.clone()), ..Subject::forwarded(hook, head) }
     }
 
-    /// For a hook that can only read the request.
+    /// Returns the subject for a hook that can only read the request.
     pub(crate) fn forwarded(hook: Hook, head: &Arc<RequestHead>) -> Subject {
         Subject { request: Some(head.clone()), endpoint: head.endpoint.clone(), ..Subject::of(hook) }
     }
 
+    /// Returns the subject for a hook that may edit the response.
     pub(crate) fn response(hook: Hook, request: Option<Arc<RequestHead>>, head: &ResponseHead) -> Subject {
         Subject {
             hook: Some(hook),
@@ -142,27 +159,32 @@ impl Subject {
         }
     }
 
-    /// For a hook without a request.
+    /// Returns the subject for a hook that has no request.
     pub(crate) fn of(hook: Hook) -> Subject {
         Subject { hook: Some(hook), ..Subject::default() }
     }
 
     /// Sets the size of the body that the hook receives.
-    pub(crate) fn with_body(self, body: &[u8], is_partial: bool) -> Subject {
-        Subject { body_len: body.len(), is_partial, ..self }
+    pub(crate) fn with_body(self, body: &[u8]) -> Subject {
+        Subject { body_len: body.len(), ..self }
     }
 
+    /// Whether the body is large enough to earn the call more than one `timeout`.
     pub(crate) fn is_large(&self) -> bool {
         self.body_len > BYTES_PER_TIMEOUT
     }
 
-    /// How many times `timeout` the call may take.
+    /// Returns how many times the plugin's `timeout` the call may take.
     pub(crate) fn timeouts(&self) -> u32 {
         self.body_len.div_ceil(BYTES_PER_TIMEOUT).max(1) as u32
     }
 
     pub(crate) fn credit(&self) -> Duration {
         self.changes.as_ref().map_or(Duration::ZERO, |changes| changes.credit)
+    }
+
+    pub(crate) fn allows_partial(&self) -> bool {
+        self.changes.as_ref().is_some_and(|changes| changes.allows_partial)
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -182,11 +204,12 @@ impl Subject {
         self.changes.as_ref().is_some_and(|changes| changes.transforms && !changes.ends_body)
     }
 
+    /// Takes the instance that is pinned for a transform, if there is one.
     pub(crate) fn take_instance<T: Any>(&mut self) -> Option<Box<T>> {
         self.changes.as_mut()?.instance.take()?.into_inner().downcast().ok()
     }
 
-    /// Fails in any other hook.
+    /// Returns the subject for editing, or fails unless the call is to one of `hooks`.
     pub(crate) fn only_in(&mut self, hooks: &[Hook]) -> Result<&mut Subject, EditError> {
         if self.hook.is_some_and(|hook| hooks.contains(&hook)) { Ok(self) } else { Err(EditError::Forbidden) }
     }
@@ -204,12 +227,12 @@ impl Subject {
         self.edits_request() || self.hook == Some(Hook::Authenticate)
     }
 
-    /// Fails unless the hook may edit the request's headers.
+    /// Returns the request's headers, or fails unless the hook may edit them.
     pub(crate) fn request_headers_mut(&mut self) -> Result<&mut HeaderOverlay, EditError> {
         if self.edits_request_headers() { Ok(&mut self.overlay) } else { Err(EditError::Forbidden) }
     }
 
-    /// Fails unless the hook may edit all of the request.
+    /// Returns the subject for editing, or fails unless the hook may edit all of the request.
     pub(crate) fn editable(&mut self) -> Result<&mut Subject, EditError> {
         if self.edits_request() { Ok(self) } else { Err(EditError::Forbidden) }
     }
@@ -219,8 +242,9 @@ impl Subject {
     }
 
     pub(crate) fn set_method(&mut self, method: &str) -> Result<(), EditError> {
-        let method = Method::try_from(method).ok().filter(|method| method.as_str().len() <= 32);
+        let method = Method::try_from(method).ok().filter(|method| method.as_str().len() <= MAX_METHOD);
         let method = method.ok_or(EditError::InvalidValue)?;
+
         let is_special = |method: &Method| matches!(*method, Method::HEAD | Method::CONNECT);
         if is_special(&method) || self.read(|head| is_special(&head.method) || head.connection.is_some()) {
             return Err(EditError::Forbidden);
@@ -245,6 +269,7 @@ impl Subject {
         Ok(())
     }
 
+    /// Sets the endpoint, and forgets an upstream that the call has chosen for another one.
     pub(crate) fn set_endpoint(&mut self, endpoint: SmolStr) {
         self.endpoint = Some(endpoint);
         self.has_set_endpoint = true;
@@ -263,12 +288,12 @@ impl Subject {
         match self.retryable {
             Retryable::No => return Err(EditError::Forbidden),
             Retryable::WithoutBody if with_body => return Err(EditError::TooLarge),
-            _ => self.changes().retry = Some(with_body),
+            _ => self.changes().retry = Some(RetryRequest { with_body }),
         }
         Ok(())
     }
 
-    pub(crate) fn retry(&self) -> Option<bool> {
+    pub(crate) fn retry(&self) -> Option<RetryRequest> {
         self.changes.as_ref()?.retry
     }
 
@@ -284,11 +309,13 @@ impl Subject {
         self.changes.as_ref()?.body.as_ref()
     }
 
+    /// Returns the request's state, including what this call has written.
     pub(crate) fn state(&self) -> Option<&RequestState> {
         let edited = self.changes.as_ref().and_then(|changes| changes.state.as_ref());
         edited.or_else(|| self.request.as_ref()?.state.as_deref())
     }
 
+    /// Returns the call's own copy of the request's state, which the first write makes.
     pub(crate) fn state_mut(&mut self) -> &mut RequestState {
         let before = self.request.as_ref().and_then(|head| head.state.as_deref());
         self.changes.get_or_insert_default().state.get_or_insert_with(|| before.cloned().unwrap_or_default())
@@ -296,7 +323,7 @@ impl Subject {
 
     /// Moves the state that this call wrote into `head`.
     pub(crate) fn commit_state(&mut self, head: &mut Arc<RequestHead>) {
-        // Released first, or `make_mut` would copy the head.
+        // The subject's reference is released first, or else `make_mut` would copy the head.
         self.request = None;
         if let Some(state) = self.changes.as_mut().and_then(|changes| changes.state.take()) {
             Arc::make_mut(head).state = Some(Arc::new(state));

@@ -1,4 +1,4 @@
-//! `on-authenticate`, which a policy calls as a method of `any_of`.
+//! The hook `on-authenticate`, which a policy calls as a method of `any_of`.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,14 +30,15 @@ const MAX_CHALLENGE: usize = 4 << 10;
 pub enum Authentication {
     /// The plugin knows the client.
     Allowed {
-        /// They have a `sub` that is not empty.
+        /// The client's claims, which have a `sub` that is not empty.
         claims: Map<String, Value>,
         /// The header edits in order, each with whether its value contains a secret or the token.
         edits: Vec<(Edit, bool)>,
     },
-    /// The request has no credential for the plugin. Holds a challenge for `WWW-Authenticate`.
+    /// The request has no credential for the plugin. The value is a challenge for `WWW-Authenticate`.
     Skipped(Option<HeaderValue>),
-    /// The response, unless another method allows the request. Its status is at least 300.
+    /// The plugin refuses the client with this response, unless another method allows the request. Its status is at
+    /// least 300.
     Denied(LocalResponse),
 }
 
@@ -52,44 +53,48 @@ impl Exchange {
         mut head: RequestHead,
     ) -> Result<Authentication, PluginError> {
         let chain = self.chain.clone();
-        let (at, plugin) = chain.find(name).ok_or(PluginError::Failed)?;
+        let (position, plugin) = chain.find(name).ok_or(PluginError::Failed)?;
         plugin.require(check_applies(plugin, &head))?;
+
         head.state = self.latest_state();
         let mut head = Arc::new(head);
         if plugin.hooks.contains(Hook::Complete) {
-            self.incomplete |= 1 << at;
+            self.incomplete.insert(position);
             self.started.get_or_insert_with(Instant::now);
             self.authenticated = Some(head.clone());
         }
+
         let subject = Subject::request(Hook::Authenticate, &head);
         let called = plugin.call(subject, |exports| exports.authenticate, (handle(),)).await;
         let (returned, mut subject) = plugin.require(called)?;
         let edits = std::mem::take(&mut subject.overlay).into_edits();
         let authentication = plugin.require(validate(plugin, returned, edits, &head))?;
+
         subject.commit_state(&mut head);
         if let Some(later) = &mut self.head {
             Arc::make_mut(later).state.clone_from(&head.state);
         }
-        if matches!(authentication, Authentication::Allowed { .. }) && !self.waivers.has_allowed(at) {
-            self.waivers.record_allowed(at);
+        if matches!(authentication, Authentication::Allowed { .. }) && !self.waivers.has_allowed(position) {
+            self.waivers.record_allowed(position);
             // The request hooks may complete the check, as for a signed body. They have already run if a reroute has
             // led here from another of the plugin's endpoints.
-            self.visited &= !(1 << at);
+            self.visited.remove(position);
         }
         self.authenticated = Some(head);
         Ok(authentication)
     }
 
-    /// Records that `any_of` names this plugin. Returns the headers that the caller must take from the client, because a
-    /// built-in plugin reads a key or passes an identity on in them.
+    /// Records that `any_of` names this plugin. Returns the headers that the caller must take from the client, because
+    /// a built-in plugin reads a key or passes an identity on in them.
     pub fn reserve_headers(&mut self, name: &str) -> &[HeaderName] {
-        let Some((at, plugin)) = self.chain.find(name) else { return &[] };
-        self.waivers.record_named(at);
+        let Some((position, plugin)) = self.chain.find(name) else { return &[] };
+        self.waivers.record_named(position);
         &plugin.reserved_headers.all
     }
 }
 
-/// The configuration has been checked for both, but a pattern can match a name in a spelling that the check has missed.
+/// Fails unless the plugin has `on-authenticate` and matches the endpoint. The configuration has been checked for both,
+/// but a pattern can match a name in a spelling that the check has missed.
 fn check_applies(plugin: &Version, head: &RequestHead) -> Result<(), Failed> {
     let is_loaded = plugin.pool.is_some();
     if is_loaded && !plugin.hooks.contains(Hook::Authenticate) {
@@ -123,10 +128,11 @@ fn validate(
         }
         authenticate_hook::Authentication::Skip(None) => Ok(Authentication::Skipped(None)),
         authenticate_hook::Authentication::Skip(Some(challenge)) => {
-            let value = HeaderValue::try_from(challenge.trim()).ok();
-            match value.filter(|value| (1..=MAX_CHALLENGE).contains(&value.len())) {
-                Some(value) => Ok(Authentication::Skipped(Some(value))),
-                None => {
+            match HeaderValue::try_from(challenge.trim()) {
+                Ok(value) if (1..=MAX_CHALLENGE).contains(&value.len()) => {
+                    Ok(Authentication::Skipped(Some(value)))
+                }
+                _ => {
                     Err(Failed::new(Cause::Invalid, "returned a challenge that is not a valid header value"))
                 }
             }
@@ -141,7 +147,7 @@ fn validate(
     }
 }
 
-/// The errors do not quote the claims, which may be personal data.
+/// Parses and validates the claims. The errors do not quote them, because they may be personal data.
 fn parse_claims(json: &str) -> Result<Map<String, Value>, &'static str> {
     if json.len() > MAX_CLAIMS {
         return Err("allowed a request with more than 64 KiB of claims");

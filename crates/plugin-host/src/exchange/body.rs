@@ -1,9 +1,10 @@
-//! Reading and editing a body for the plugins.
+//! The buffering and editing of a body for the plugins.
 
 use bytes::Bytes;
 use piko_body::{BodyFilter, BodyStream};
 
 use crate::call::failure::Failed;
+use crate::call::subject::Subject;
 use crate::isolation::stalled::Buffer;
 use crate::node::shared::Cause;
 use crate::version::Version;
@@ -18,7 +19,8 @@ pub trait ReadBody: Send {
         async { Ok(()) }
     }
 
-    /// The buffer that the reads fill. Without one, plugins can neither read the start of the body nor transform it.
+    /// Returns the buffer that the reads fill. Without one, plugins can neither read the start of the body nor
+    /// transform it.
     fn stream(&mut self) -> Option<&mut BodyStream> {
         None
     }
@@ -30,9 +32,9 @@ pub trait ReadBody: Send {
 /// A failure to buffer a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BodyError {
-    /// It exceeds the limit.
+    /// The body exceeds the limit.
     TooLarge,
-    /// It was truncated or timed out.
+    /// The body was truncated or timed out.
     Unreadable,
 }
 
@@ -48,9 +50,14 @@ impl ReadBody for BodyStream {
         if self.ready().len() > max { Err(BodyError::TooLarge) } else { Ok(self.ready_bytes().clone()) }
     }
 
-    /// Uses only the input that has been pushed.
+    /// Fills the stream only from the input that has already been pushed.
     async fn fill(&mut self, max: usize) -> Result<(), BodyError> {
-        while self.ready().len() <= max && self.advance().await.map_err(|_| BodyError::Unreadable)? {}
+        while self.ready().len() <= max {
+            let has_advanced = self.advance().await.map_err(|_| BodyError::Unreadable)?;
+            if !has_advanced {
+                break;
+            }
+        }
         Ok(())
     }
 
@@ -65,28 +72,50 @@ pub(super) struct EditedBody<'a, B> {
     pub(super) replacement: &'a mut Option<Bytes>,
 }
 
-/// What a body hook receives.
+/// The body that a hook receives, or its start.
 pub(super) struct Buffered {
     pub(super) data: Bytes,
     pub(super) is_partial: bool,
-    /// It is held during the call too, because the call may queue.
+    /// The body's share of the plugin's buffer limit. It is held during the call too, because the call may queue.
     buffer: Buffer,
 }
 
+/// What a call has received of a message.
+#[derive(Clone, Copy)]
+pub(super) enum HookInput<'a> {
+    HeadOnly,
+    Body(&'a Buffered),
+}
+
+impl<'a> HookInput<'a> {
+    pub(super) fn body(self) -> Option<&'a Buffered> {
+        match self {
+            HookInput::HeadOnly => None,
+            HookInput::Body(received) => Some(received),
+        }
+    }
+}
+
 impl Buffered {
+    /// Records in the subject of a call that it receives this body.
+    pub(super) fn describe_in(&self, subject: Subject) -> Subject {
+        Subject { is_partial: self.is_partial, ..subject.with_body(&self.data) }
+    }
     /// Awaits the hook's call, unless the body is evicted first.
     pub(super) async fn during<T>(
         &self,
         plugin: &Version,
         call: impl Future<Output = Result<T, Failed>>,
     ) -> Result<T, Failed> {
+        // The meter records the body's present size, which decoding may have changed.
         self.buffer.meter()(self.data.len());
         self.buffer.evicted.run_until_cancelled(call).await.ok_or_else(|| plugin.evicted("buffered body"))?
     }
 }
 
 impl<B: ReadBody> EditedBody<'_, B> {
-    /// Reads the body, or its start if that is allowed, within the plugin's limits.
+    /// Reads the body, or its start if that is allowed, within the plugin's limits. The outer error is a failure of the
+    /// plugin, and the inner one a fault of the body.
     pub(super) async fn buffer(
         &mut self,
         plugin: &Version,
@@ -98,11 +127,13 @@ impl<B: ReadBody> EditedBody<'_, B> {
         if let Some(stream) = self.source.stream() {
             stream.buffer(max, buffer.meter());
         }
+
         let read = buffer.evicted.run_until_cancelled(self.read(max, allows_partial)).await;
         let read = read.ok_or_else(|| plugin.evicted("buffered body"))?;
         Ok(read.map(|(data, is_partial)| Buffered { data, is_partial, buffer }))
     }
 
+    /// Returns at most `max` bytes, and whether more of the body follows.
     async fn read(&mut self, max: usize, allows_partial: bool) -> Result<(Bytes, bool), BodyError> {
         let (data, is_partial) = match &*self.replacement {
             Some(whole) => (whole.slice(..whole.len().min(max)), whole.len() > max),
@@ -129,7 +160,7 @@ impl<B: ReadBody> EditedBody<'_, B> {
         }
     }
 
-    /// Whether it is known to have no bytes.
+    /// Whether the body is known to have no bytes.
     pub(super) fn is_empty(&mut self) -> bool {
         match &self.replacement {
             Some(whole) => whole.is_empty(),
@@ -139,6 +170,7 @@ impl<B: ReadBody> EditedBody<'_, B> {
         }
     }
 
+    /// Streams the body through a filter. A replacement becomes the stream's input first.
     pub(super) fn transform(&mut self, transform: impl BodyFilter + 'static) -> Result<(), Failed> {
         let stream =
             self.source.stream().ok_or_else(|| Failed::new(Cause::Invalid, "cannot transform this body"))?;

@@ -6,20 +6,22 @@ use std::sync::Arc;
 use http::StatusCode;
 use piko_wire::header_log::Position;
 
+use super::plugin_set::PluginSet;
 use super::retry::{Retries, Retry};
 use super::state::{Exchange, OwnLog};
 use super::target::TargetAdditions;
 use super::waivers::Waivers;
 use super::way::{Owner, Way};
-use crate::call::subject::{Retryable, Subject};
+use crate::call::subject::{RetryRequest, Retryable, Subject};
 use crate::contract::head::{Completion, RequestHead};
 use crate::contract::upstream::ChosenUpstream;
 
 /// The plugins' state at one point of admission.
 pub struct Checkpoint {
-    visited: u64,
-    matched: u64,
+    visited: PluginSet,
+    matched: PluginSet,
     head: Option<Arc<RequestHead>>,
+    /// The number of response edits that had been made.
     response_edits: usize,
     waivers: Waivers,
     upstream: Option<Box<ChosenUpstream>>,
@@ -30,12 +32,13 @@ pub struct Checkpoint {
 }
 
 impl Exchange {
-    /// The position of the plugin that runs next, if it may retry and so needs a checkpoint first.
+    /// Returns the position of the plugin that runs next, if it may retry and so needs a checkpoint first.
     pub fn next_retrier(&self) -> Option<usize> {
-        self.next_plugin().filter(|at| self.chain.plugins[*at].may_retry)
+        self.next_plugin().filter(|position| self.chain.plugins[*position].may_retry)
     }
 
-    /// Records the present state, for the retries of this plugin or else for fallbacks.
+    /// Records the present state. The checkpoint is for the retries of the plugin at the position `retrier`, or with
+    /// `None` for the fallbacks that the last plugin has named.
     pub fn checkpoint(&self, retrier: Option<usize>) -> Checkpoint {
         Checkpoint {
             visited: self.visited,
@@ -56,7 +59,7 @@ impl Exchange {
         self.retries = Some(retries);
     }
 
-    /// The retry that has ended those hooks early.
+    /// Returns the retry that has ended the response hooks or `on-local-response` early, if there is one.
     pub fn retry(&self) -> Option<Retry> {
         self.retry
     }
@@ -66,9 +69,13 @@ impl Exchange {
     pub fn fork(&mut self, checkpoint: &Checkpoint, tried: &str) -> Exchange {
         self.collect_state();
         let mut head = checkpoint.head.clone().or_else(|| self.head.clone());
-        if let Some((head, latest)) = head.as_mut().zip(self.head.as_ref()) {
+        // The plugins' state is not rolled back.
+        if let Some(head) = &mut head
+            && let Some(latest) = &self.head
+        {
             Arc::make_mut(head).state.clone_from(&latest.state);
         }
+
         let mut fork = self.chain.clone().start();
         fork.visited = checkpoint.visited;
         fork.matched = checkpoint.matched;
@@ -89,13 +96,15 @@ impl Exchange {
         fork
     }
 
-    /// Takes the place of the exchange that it was forked from. The plugins after the checkpoint get their
-    /// `on-complete` for that attempt.
+    /// Takes the place of `abandoned`, from which this exchange was forked. The plugins after the checkpoint get their
+    /// `on-complete` for the abandoned attempt.
     pub fn replace(&mut self, mut abandoned: Exchange, checkpoint: &Checkpoint, status: StatusCode) {
         let (Owner::Retrier(owner) | Owner::Fallbacks(owner)) = checkpoint.owner;
-        let kept = abandoned.incomplete & (checkpoint.visited | 1 << owner);
-        self.incomplete |= kept;
-        abandoned.incomplete &= !kept;
+        let mut up_to_owner = checkpoint.visited;
+        up_to_owner.insert(owner);
+        let kept = abandoned.incomplete.intersection(up_to_owner);
+        self.incomplete = self.incomplete.union(kept);
+        abandoned.incomplete = abandoned.incomplete.difference(kept);
         self.in_flight.extend_from_slice(&abandoned.in_flight);
         abandoned.abandon(status);
     }
@@ -107,7 +116,7 @@ impl Exchange {
         self.complete(Completion { status: status.as_u16(), error, bytes_in: 0, bytes_out: 0, duration_ms });
     }
 
-    /// Whether this is a retry or a fallback.
+    /// Whether this attempt is a retry or a fallback.
     pub fn follows_attempt(&self) -> bool {
         self.way.follows_attempt()
     }
@@ -123,22 +132,28 @@ impl Exchange {
         self.way.owner != Some(Owner::Retrier(self.last)) && !self.chain.plugins[self.last].matches(endpoint)
     }
 
-    /// Awaits a call of a response hook, which `call` starts with what it may do.
+    /// Awaits a call of a response hook, between [`Retries::begin_call`] and [`Retries::end_call`]. `call` starts it,
+    /// and receives how it may retry.
     pub(super) async fn retryable<F: Future>(
         retries: Option<&dyn Retries>,
         plugin: usize,
         call: impl FnOnce(Retryable) -> F,
     ) -> F::Output {
-        let called = call(retries.map_or(Retryable::No, |retries| retries.begin_call(plugin))).await;
+        let retryable = match retries {
+            Some(retries) => retries.begin_call(plugin),
+            None => Retryable::No,
+        };
+        let called = call(retryable).await;
         if let Some(retries) = retries {
             retries.end_call();
         }
         called
     }
 
-    /// Records the retry that a call has asked for, if any. Only the call's state is kept then.
+    /// Records the retry that a call has requested, and returns whether there is one. Such a call keeps the state that
+    /// it has written, but none of its other edits.
     pub(super) fn accept_retry(&mut self, plugin: usize, subject: &mut Subject, status: StatusCode) -> bool {
-        let Some(with_body) = subject.retry() else { return false };
+        let Some(RetryRequest { with_body }) = subject.retry() else { return false };
         if let Some(head) = &mut self.head {
             subject.commit_state(head);
         }

@@ -30,39 +30,47 @@ impl Exchange {
         // Without an upstream's response, a plugin may serve a stale one. Any other status is a decision.
         let is_denial = !head.status.is_success()
             && !matches!(head.status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT);
+
         let mut response = Response { head, body: None };
-        for (i, plugin) in chain.plugins.iter().enumerate().rev() {
-            let applies =
-                self.matched & (1 << i) != 0 || plugin.matches_way(request.endpoint.as_ref(), &request.via);
-            if !plugin.hooks.contains(Hook::LocalResponse) || !applies || self.responder == Some(i) {
+        for (position, plugin) in chain.plugins.iter().enumerate().rev() {
+            let applies = self.matched.contains(position)
+                || plugin.matches_way(request.endpoint.as_ref(), &request.via);
+            if !plugin.hooks.contains(Hook::LocalResponse) || !applies || self.responder == Some(position) {
                 continue;
             }
-            if self.visited & (1 << i) == 0 {
-                self.visit(i);
+            if !self.visited.contains(position) {
+                self.visit(position);
             }
+
             let body = response.body.as_ref().unwrap_or(&body).clone();
             let mut subject = Subject::response(Hook::LocalResponse, Some(request.clone()), &response.head)
-                .with_body(&body, false);
+                .with_body(&body);
             subject.endpoint.clone_from(&request.endpoint);
             subject.changes().is_denial = is_denial;
-            let called = Exchange::retryable(retries.as_deref(), i, |retryable| {
+            let called = Exchange::retryable(retries.as_deref(), position, |retryable| {
                 let subject = Subject { retryable, ..subject };
                 plugin.call(subject, |exports| exports.local_response, (handle(), handle(), body))
             });
             let Ok(Some(((), mut subject))) = plugin.settle(called.await) else { continue };
-            if self.accept_retry(i, &mut subject, response.head.status) {
+            if self.accept_retry(position, &mut subject, response.head.status) {
                 break;
             }
+
             subject.commit_state(&mut request);
             self.head = Some(request.clone());
-            let new = subject.changes.and_then(|changes| changes.body);
-            let edits = subject.overlay.into_edits();
-            edit_headers(Arc::make_mut(&mut response.head.headers), edits, new.is_some());
-            response.head.status = subject.status;
-            if new.is_some() {
-                response.body = new;
-            }
+            apply_edits(subject, &mut response);
         }
         response
+    }
+}
+
+/// Applies the status, headers and body that a call has set.
+fn apply_edits(subject: Subject, response: &mut Response) {
+    let new_body = subject.changes.and_then(|changes| changes.body);
+    let is_body_edited = new_body.is_some();
+    edit_headers(Arc::make_mut(&mut response.head.headers), subject.overlay.into_edits(), is_body_edited);
+    response.head.status = subject.status;
+    if is_body_edited {
+        response.body = new_body;
     }
 }

@@ -36,7 +36,7 @@ struct Queue {
 #[derive(Default)]
 struct Backlog {
     data: Vec<u8>,
-    /// This is set once no more data will follow.
+    /// The reason why no more data will follow, once that is so.
     closed: Option<Closed>,
 }
 
@@ -47,7 +47,7 @@ enum Closed {
     Overflowed,
 }
 
-/// Closes the queue when the request ends.
+/// A guard that closes the queue when the request ends.
 struct QueueGuard(Arc<Queue>);
 
 impl Observer {
@@ -58,10 +58,16 @@ impl Observer {
         let (done, result) = oneshot::channel();
         let env = plugins[0].shared.env.clone();
         env.spawn(async move {
-            // Nobody receives it unless a plugin has `on-complete`.
+            // Nobody receives the result unless a plugin has `on-complete`.
             let _ = done.send(observe(plugins, head, &receiver).await);
         });
         Observer { queue: QueueGuard(queue), head: result }
+    }
+
+    /// Closes the queue, and returns the receiver of the request as the chunk hooks leave it.
+    fn finish(self) -> oneshot::Receiver<Arc<RequestHead>> {
+        drop(self.queue);
+        self.head
     }
 
     pub(super) fn tap(&self) -> Tap {
@@ -69,7 +75,7 @@ impl Observer {
     }
 }
 
-/// Copies a body to its observers.
+/// A filter that copies a body to its observers.
 pub(super) struct Tap(Arc<Queue>);
 
 impl BodyFilter for Tap {
@@ -92,19 +98,36 @@ impl Tap {
             *backlog = Backlog { data: Vec::new(), closed: Some(Closed::Overflowed) };
         } else {
             backlog.data.extend_from_slice(chunk);
-            backlog.closed = end.then_some(Closed::Complete);
+            if end {
+                backlog.closed = Some(Closed::Complete);
+            }
         }
         self.0.changed.notify_one();
     }
 }
 
+impl Queue {
+    /// Takes the data that has arrived. A closed queue stays closed.
+    fn take(&self) -> Backlog {
+        let mut backlog = self.backlog.lock();
+        Backlog { data: std::mem::take(&mut backlog.data), closed: backlog.closed }
+    }
+
+    /// Refuses further data. Unless the queue is already closed, the body counts as truncated.
+    fn close(&self) {
+        self.backlog.lock().closed.get_or_insert(Closed::Truncated);
+    }
+}
+
 impl Drop for QueueGuard {
     fn drop(&mut self) {
-        self.0.backlog.lock().closed.get_or_insert(Closed::Truncated);
+        self.0.close();
         self.0.changed.notify_one();
     }
 }
 
+/// Passes the queued body to `on-response-chunk` until the queue is closed, and returns the request with the state that
+/// the calls have written. A plugin that fails gets no further chunks.
 async fn observe(
     mut plugins: Vec<Arc<Version>>,
     mut head: Arc<RequestHead>,
@@ -112,17 +135,16 @@ async fn observe(
 ) -> Arc<RequestHead> {
     while !plugins.is_empty() {
         queue.changed.notified().await;
-        let (data, closed) = {
-            let mut backlog = queue.backlog.lock();
-            (std::mem::take(&mut backlog.data), backlog.closed)
-        };
+        let Backlog { data, closed } = queue.take();
         let is_complete = closed == Some(Closed::Complete);
+        // The end of the body is reported even if no data comes with it.
         let count = data.len().div_ceil(MAX_CHUNK).max(usize::from(is_complete));
         for n in 0..count {
             let chunk = data.chunks(MAX_CHUNK).nth(n).unwrap_or_default();
+            let is_last = is_complete && n + 1 == count;
             for plugin in std::mem::take(&mut plugins) {
-                let subject = Subject::forwarded(Hook::ResponseChunk, &head).with_body(chunk, false);
-                let params = (handle(), chunk.to_vec(), is_complete && n + 1 == count);
+                let subject = Subject::forwarded(Hook::ResponseChunk, &head).with_body(chunk);
+                let params = (handle(), chunk.to_vec(), is_last);
                 let called = plugin.call(subject, |exports| exports.response_chunk, params).await;
                 if let Ok(Some(((), mut subject))) = plugin.settle(called) {
                     subject.commit_state(&mut head);
@@ -131,17 +153,17 @@ async fn observe(
             }
             tokio::task::coop::consume_budget().await;
         }
+
         if closed == Some(Closed::Overflowed) {
             for plugin in &plugins {
-                let _ =
-                    plugin.settle::<()>(Err(Failed::new(Cause::Error, "fell 1 MiB behind a response body")));
+                plugin.record(&Failed::new(Cause::Error, "fell 1 MiB behind a response body"));
             }
         }
         if closed.is_some() {
             break;
         }
     }
-    queue.backlog.lock().closed.get_or_insert(Closed::Truncated);
+    queue.close();
     head
 }
 
@@ -149,7 +171,8 @@ async fn observe(
 pub(super) fn merge_state(head: &mut Arc<RequestHead>, written: &WrittenState) {
     let written = written.lock();
     if !written.values.is_empty() || !written.log_fields.is_empty() {
-        Arc::make_mut(Arc::make_mut(head).state.get_or_insert_default()).merge(&written, None);
+        let state = Arc::make_mut(head).state.get_or_insert_default();
+        Arc::make_mut(state).merge(&written, None);
     }
 }
 
@@ -157,15 +180,13 @@ pub(super) fn merge_state(head: &mut Arc<RequestHead>, written: &WrittenState) {
 pub(super) fn complete(
     plugins: Vec<Arc<Version>>,
     mut head: Arc<RequestHead>,
-    (observer, written): (Option<Observer>, Option<WrittenState>),
+    observer: Option<Observer>,
+    written: Option<WrittenState>,
     completion: Completion,
     in_flight: Vec<TaskTrackerToken>,
 ) {
     let Some(env) = plugins.first().map(|plugin| plugin.shared.env.clone()) else { return };
-    let observed = observer.map(|Observer { queue, head }| {
-        drop(queue);
-        head
-    });
+    let observed = observer.map(Observer::finish);
     env.spawn(async move {
         if let Some(observed) = observed {
             head = observed.await.unwrap_or(head);
@@ -173,6 +194,8 @@ pub(super) fn complete(
         if let Some(written) = &written {
             merge_state(&mut head, written);
         }
+
+        // The tokens delay `on-unload` until these calls have returned.
         let _in_flight = in_flight;
         for plugin in plugins {
             let subject = Subject::forwarded(Hook::Complete, &head);

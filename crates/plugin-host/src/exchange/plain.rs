@@ -1,4 +1,4 @@
-//! Plain bytes for a plugin that does not handle content codings itself.
+//! The decoding of bodies for a plugin that does not handle content codings itself.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -16,19 +16,22 @@ use crate::node::shared::Cause;
 use crate::version::Version;
 
 /// A decoder whose failure is logged and counted as the plugin's.
-pub(super) struct PluginDecoder(Decoder, Arc<Version>);
+pub(super) struct PluginDecoder {
+    decoder: Decoder,
+    plugin: Arc<Version>,
+}
 
 impl BodyFilter for PluginDecoder {
     fn poll(&mut self, cx: &mut Context<'_>, input: &mut Chunk) -> Filtered {
-        let output = self.0.poll(cx, input);
+        let output = self.decoder.poll(cx, input);
         if let Poll::Ready(Err(_)) = output {
-            self.1.record(&Failed::new(Cause::Error, "the body does not match its content-encoding"));
+            self.plugin.record(&Failed::new(Cause::Error, "the body does not match its content-encoding"));
         }
         output
     }
 }
 
-/// The decoder for a message, unless it is plain or the plugin has read its coding.
+/// Returns the decoder for a message, unless the message is plain or the plugin has read its coding.
 pub(super) fn decoder(
     plugin: &Arc<Version>,
     headers: &HeaderMap,
@@ -39,14 +42,15 @@ pub(super) fn decoder(
     }
     let Some(coding) = metadata::coding(headers) else { return Ok(None) };
     let unknown = || Failed::new(Cause::Error, format!("cannot decode the content-encoding {coding:.40}"));
-    Ok(Some(PluginDecoder(Decoder::new(&coding).ok_or_else(unknown)?, plugin.clone())))
+    let decoder = Decoder::new(&coding).ok_or_else(unknown)?;
+    Ok(Some(PluginDecoder { decoder, plugin: plugin.clone() }))
 }
 
 pub(super) fn can_decode(headers: &HeaderMap) -> bool {
     metadata::coding(headers).is_some_and(|coding| Decoder::supports(&coding))
 }
 
-/// The head that the service would have sent without `Accept-Encoding` and, if `is_range`, without `Range`.
+/// Returns the head that the service would have sent without `Accept-Encoding` and, if `is_range`, without `Range`.
 pub(super) fn head(response: &ResponseHead, is_range: bool) -> ResponseHead {
     let mut head = response.clone();
     let headers = Arc::make_mut(&mut head.headers);
@@ -72,7 +76,8 @@ pub(super) fn undecodable() -> Failed {
     )
 }
 
-/// A whole encoded response as it would be without its coding, unless that exceeds `max` bytes.
+/// Returns the headers and the body of a whole response without its coding. Returns `None` if the body cannot be
+/// decoded, or decodes to more than `max` bytes.
 pub(super) async fn decode(
     headers: &HeaderMap,
     encoded: Bytes,
@@ -80,7 +85,8 @@ pub(super) async fn decode(
 ) -> Option<(Arc<HeaderMap>, Bytes)> {
     let mut headers = headers.clone();
     let mut stream = BodyStream::complete(encoded);
-    stream.transform(Decoder::new(&metadata::coding(&headers)?)?);
+    let decoder = Decoder::new(&metadata::coding(&headers)?)?;
+    stream.transform(decoder);
     stream.buffer(max, drop);
     let body = stream.read(max).await.ok()?;
     headers.remove(CONTENT_ENCODING);

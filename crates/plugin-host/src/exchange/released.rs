@@ -1,4 +1,5 @@
-//! The released methods for a caller without a [`HeaderLog`], which edits one header map itself. They keep a log for it.
+//! The released methods for a caller that has no [`HeaderLog`] and edits one header map itself. The exchange keeps a
+//! log on its behalf.
 
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use super::target::ForeignSecret;
 use crate::chain::Chain;
 use crate::contract::head::RequestHead;
 
-/// The function by which callers hid the client's other spellings of a replaced header. The log does that now.
+/// A function that hides the client's other spellings of a replaced header. It is never called, because the log hides
+/// them.
 type RemoveAliases = dyn Fn(&mut HeaderMap, &HeaderName, &[Edit]) + Sync;
 
 impl Chain {
@@ -36,9 +38,9 @@ impl Exchange {
         self.run_with_own_log(head, body, Until::LastPlugin).await
     }
 
-    /// Like [`Exchange::on_request`], after [`Exchange::enter`], but stops after a change that policies must check, and
-    /// before a plugin that needs a checkpoint. Later hooks never see other spellings of a replaced header, so the last
-    /// argument is not called.
+    /// Runs the request hooks like [`Exchange::on_request`], but stops after a change that policies must check, and
+    /// before a plugin that needs a checkpoint. Call [`Exchange::enter`] first. Later hooks never see other spellings
+    /// of a replaced header, so the last argument is not called.
     pub fn advance(
         &mut self,
         head: RequestHead,
@@ -52,7 +54,7 @@ impl Exchange {
     /// the new target, if that changes.
     ///
     /// # Errors
-    /// If that is not possible, so that the request must not be sent.
+    /// If a secret for another endpoint is in the path or the body. The request must not be sent then.
     pub fn withhold(
         &mut self,
         endpoint: &str,
@@ -61,11 +63,12 @@ impl Exchange {
     ) -> Result<Option<String>, ForeignSecret> {
         let Some(mut own) = self.own_log.take() else { return Ok(None) };
         let withheld = RequestHooks::new(self, &mut own.edits).withhold(endpoint, target);
+
         let view = own.edits.view(HeaderMap::clone(&own.client_headers), Recipient::RequestHook);
         for (edit, _) in own.edits.edits_since(Position::default()) {
             headers.remove(edit.name());
-            headers
-                .extend(view.get_all(edit.name()).iter().map(|value| (edit.name().clone(), value.clone())));
+            let values = view.get_all(edit.name()).iter();
+            headers.extend(values.map(|value| (edit.name().clone(), value.clone())));
         }
         self.own_log = Some(own);
         withheld
@@ -78,7 +81,7 @@ impl Exchange {
         }
     }
 
-    /// The headers that plugins have replaced or removed in other attempts, but not in this one.
+    /// Returns the headers that plugins have replaced or removed in other attempts, but not in this one.
     pub fn replaced_earlier(&self) -> impl Iterator<Item = &HeaderName> {
         let names = self.own_log.iter().flat_map(|own| own.edits.replaced_earlier());
         names.filter(|name| self.own_edits().all(|(edit, _)| edit.replaced() != Some(name)))
@@ -101,11 +104,13 @@ impl Exchange {
             .any(|(edit, is_withheld)| !is_withheld && matches!(edit, Edit::Set(set, _) if set == name))
     }
 
+    /// Returns the edits of this attempt, each with whether it is withheld.
     fn own_edits(&self) -> impl Iterator<Item = (&Edit, bool)> {
         self.own_log.iter().flat_map(|own| own.edits.edits_since(Position::default()))
     }
 
-    /// The caller has applied the earlier edits to `head`, so the pass starts with an empty log.
+    /// Runs a pass, and returns its edits in the outcome. The caller has applied the earlier edits to `head`, so the
+    /// pass starts with an empty log.
     async fn run_with_own_log(
         &mut self,
         head: RequestHead,
@@ -116,6 +121,7 @@ impl Exchange {
             let client_headers = head.headers.clone();
             self.own_log = Some(Box::new(OwnLog { client_headers, edits: HeaderLog::default() }));
         }
+
         let mut log = HeaderLog::default();
         let mut outcome = pass::run(self, &mut log, head, body, until).await;
         if let Outcome::Next { edits, .. } = &mut outcome {

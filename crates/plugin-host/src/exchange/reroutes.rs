@@ -1,6 +1,7 @@
 //! The checkpoints of one attempt, and the rules for the retry or the fallback that follows it.
 //!
-//! A node and `piko plugin test` both use these rules. They differ in `T`, the part of a request that each saves itself.
+//! A node and `piko plugin test` both use these rules. They differ in `T`, the part of a request that each saves
+//! itself.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ const MAX_RETRIES: usize = 4;
 
 /// The points of admission to which an attempt can return, and how the attempt has come about.
 pub struct Checkpoints<T> {
-    /// The checkpoints are in the order of admission.
+    /// The checkpoints, in the order of admission.
     list: Vec<Entry<T>>,
     earlier_attempts: usize,
     is_fallback: bool,
@@ -35,7 +36,7 @@ struct Entry<T> {
 
 /// An attempt as it was at a checkpoint.
 pub struct SavedAttempt<T> {
-    /// The caller's part.
+    /// The part of the request that the caller has saved.
     pub request: T,
     plugins: Checkpoint,
     edits: Position,
@@ -44,11 +45,11 @@ pub struct SavedAttempt<T> {
 /// The start of a retry or a fallback. The attempt before it stays usable, in case this one is not admitted.
 #[non_exhaustive]
 pub struct Restart<T> {
-    /// The plugins, of which those after the checkpoint have not run.
+    /// The plugins' state, in which those after the checkpoint have not run.
     pub exchange: Exchange,
     /// The header edits before the checkpoint.
     pub edits: HeaderLog,
-    /// The checkpoints up to this one.
+    /// The checkpoints up to and including the one that the attempt starts from.
     pub checkpoints: Checkpoints<T>,
     /// The checkpoint that the attempt starts from.
     pub saved: Arc<SavedAttempt<T>>,
@@ -61,19 +62,19 @@ impl<T> Default for Checkpoints<T> {
 }
 
 impl<T> Checkpoints<T> {
-    /// Whether this is a retry or a fallback.
+    /// Whether this attempt is a retry or a fallback.
     pub fn follows_attempt(&self) -> bool {
         self.earlier_attempts > 0
     }
 
-    /// Whether this is a fallback.
+    /// Whether this attempt is a fallback.
     pub fn is_fallback(&self) -> bool {
         self.is_fallback
     }
 
     /// Whether the plugin that runs next may retry, and has no checkpoint yet.
     pub fn is_due(&self, exchange: &Exchange) -> bool {
-        exchange.next_retrier().is_some_and(|plugin| self.position_of(plugin).is_none())
+        exchange.next_retrier().is_some_and(|plugin| self.index_of(plugin).is_none())
     }
 
     /// Saves the checkpoint that [is due](Checkpoints::is_due).
@@ -101,7 +102,7 @@ impl<T> Checkpoints<T> {
         self.list.clear();
     }
 
-    /// The plugins that may retry this attempt, each with the request that it would return to.
+    /// Returns the positions of the plugins that may retry this attempt, each with the request that it would return to.
     pub fn retriers(&self) -> impl Iterator<Item = (usize, &T)> {
         self.list.iter().filter_map(|entry| match entry.saved.plugins.owner {
             Owner::Retrier(plugin) if self.earlier_attempts < MAX_RETRIES => {
@@ -111,36 +112,39 @@ impl<T> Checkpoints<T> {
         })
     }
 
-    /// The request that the next fallback would start from, if one is left. `is_repeatable` is whether the request is
-    /// idempotent or has reached no service. Any other needs the plugin's `any-method`.
+    /// Returns the request that the next fallback would start from, if one is left. `is_repeatable` is whether the
+    /// request is idempotent or has reached no service. Any other request needs the plugin's `any-method`.
     pub fn next_fallback(&self, is_repeatable: bool) -> Option<&T> {
         // The list of a later plugin replaces that of an earlier one.
         let entry = self.list.iter().rfind(|entry| entry.fallbacks.is_some())?;
         let fallbacks = entry.fallbacks.as_ref()?;
-        let is_left = !fallbacks.endpoints.is_empty() && self.earlier_attempts < MAX_RETRIES;
-        (is_left && (is_repeatable || fallbacks.any_method)).then_some(&entry.saved.request)
+        if fallbacks.endpoints.is_empty() || self.earlier_attempts >= MAX_RETRIES {
+            return None;
+        }
+        (is_repeatable || fallbacks.any_method).then_some(&entry.saved.request)
     }
 
-    /// Uses up the [next fallback](Checkpoints::next_fallback), and returns it with its endpoint. This attempt, which has
-    /// this `exchange` and these `edits`, has failed at the endpoint `tried`.
+    /// Uses up the [next fallback](Checkpoints::next_fallback), and returns it with its endpoint. `exchange` and
+    /// `edits` belong to this attempt, which has failed at the endpoint `tried`.
     pub fn fall_back(
         &mut self,
         exchange: &mut Exchange,
         edits: &HeaderLog,
         tried: &str,
     ) -> Option<(String, Restart<T>)> {
-        let at = self.list.iter().rposition(|entry| entry.fallbacks.is_some())?;
-        let endpoints = &mut self.list[at].fallbacks.as_mut()?.endpoints;
+        let index = self.list.iter().rposition(|entry| entry.fallbacks.is_some())?;
+        let endpoints = &mut self.list[index].fallbacks.as_mut()?.endpoints;
         if endpoints.is_empty() {
             return None;
         }
         let endpoint = endpoints.remove(0);
-        let mut restart = self.restart(at, exchange, edits, tried);
+        let mut restart = self.restart(index, exchange, edits, tried);
         restart.checkpoints.is_fallback = true;
         Some((endpoint, restart))
     }
 
-    /// Like [`Checkpoints::fall_back`], for the retry that a plugin has asked for, if any.
+    /// Starts the retry that a plugin has requested, if there is one. The arguments are those of
+    /// [`Checkpoints::fall_back`].
     pub fn retry(
         &self,
         exchange: &mut Exchange,
@@ -148,13 +152,14 @@ impl<T> Checkpoints<T> {
         tried: &str,
     ) -> Option<(Retry, Restart<T>)> {
         let retry = exchange.retry()?;
-        let mut restart = self.restart(self.position_of(retry.plugin)?, exchange, edits, tried);
+        let index = self.index_of(retry.plugin)?;
+        let mut restart = self.restart(index, exchange, edits, tried);
         restart.checkpoints.retried = Some(tried.into());
         Some((retry, restart))
     }
 
-    /// Whether the attempt may go to this endpoint. A service may have chosen the target of a retry, so that stays in its
-    /// tenant, whatever the token permits.
+    /// Whether the attempt may go to this endpoint. A service may have chosen the target of a retry, so a retry stays
+    /// in that service's tenant, whatever the token permits.
     pub fn may_reach(&self, endpoint: &str) -> bool {
         self.retried.as_ref().is_none_or(|retried| tenant_of(retried) == tenant_of(endpoint))
     }
@@ -167,16 +172,17 @@ impl<T> Checkpoints<T> {
         !undoes
     }
 
-    fn position_of(&self, retrier: usize) -> Option<usize> {
+    /// Returns the index in `list` of the checkpoint for the plugin at the position `retrier`.
+    fn index_of(&self, retrier: usize) -> Option<usize> {
         self.list.iter().position(|entry| entry.saved.plugins.owner == Owner::Retrier(retrier))
     }
 
-    fn restart(&self, at: usize, exchange: &mut Exchange, edits: &HeaderLog, tried: &str) -> Restart<T> {
-        let saved = self.list[at].saved.clone();
+    fn restart(&self, index: usize, exchange: &mut Exchange, edits: &HeaderLog, tried: &str) -> Restart<T> {
+        let saved = self.list[index].saved.clone();
         let copy =
             |entry: &Entry<T>| Entry { saved: entry.saved.clone(), fallbacks: entry.fallbacks.clone() };
         let checkpoints = Checkpoints {
-            list: self.list[..=at].iter().map(copy).collect(),
+            list: self.list[..=index].iter().map(copy).collect(),
             earlier_attempts: self.earlier_attempts + 1,
             is_fallback: false,
             retried: self.retried.clone(),
@@ -191,7 +197,8 @@ impl<T> Checkpoints<T> {
 }
 
 impl<T> SavedAttempt<T> {
-    /// Lets the attempt that has started from here take the place of the `abandoned` one, which had this status.
+    /// Lets `next`, which has started from this checkpoint, take the place of the `abandoned` attempt, which had this
+    /// status.
     pub fn hand_over(&self, abandoned: Exchange, status: StatusCode, next: &mut Exchange) {
         next.replace(abandoned, &self.plugins, status);
     }

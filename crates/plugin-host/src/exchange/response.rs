@@ -7,7 +7,7 @@ use http::header::{CONTENT_ENCODING, CONTENT_RANGE, RANGE};
 use http::{HeaderMap, Method, StatusCode};
 use piko_body::metadata;
 
-use super::body::{BodyError, Buffered, EditedBody, ReadBody};
+use super::body::{BodyError, Buffered, EditedBody, HookInput, ReadBody};
 use super::observer::Observer;
 use super::plain;
 use super::retry::Retries;
@@ -20,6 +20,7 @@ use crate::contract::head::ResponseHead;
 use crate::contract::hooks::Hook;
 use crate::contract::overlay::{Edit, HeaderOverlay, LocalResponse, is_bodiless};
 use crate::instances::exports::handle;
+use crate::instances::instance::Instance;
 use crate::load::component::Contract;
 use crate::node::shared::Cause;
 use crate::version::Version;
@@ -42,6 +43,16 @@ enum Step {
     Observe,
 }
 
+/// A call of `on-response-body` that is about to be made.
+struct BodyCall<'a> {
+    position: usize,
+    plugin: &'a Arc<Version>,
+    /// What the plugin's `on-response` has read.
+    seen: Seen,
+    allows_partial: bool,
+    retries: Option<&'a dyn Retries>,
+}
+
 impl Exchange {
     /// Runs the response hooks in reverse order, or until one of them [retries](Exchange::retry).
     pub async fn on_response(
@@ -53,27 +64,26 @@ impl Exchange {
         let chain = self.chain.clone();
         let retries = self.retries.take();
         let mut observers = Vec::new();
-        if let Some(request) =
-            self.head.as_mut().filter(|request| request.endpoint.as_ref() != Some(&head.endpoint))
-        {
-            Arc::make_mut(request).endpoint = Some(head.endpoint.clone());
-        }
+        self.set_head_endpoint(Some(&head.endpoint));
+
         let mut response = Response { head, body: None };
-        for (i, plugin) in chain.plugins.iter().enumerate().rev() {
-            if self.visited & (1 << i) == 0 || !plugin.hooks.sees_response() {
+        for (position, plugin) in chain.plugins.iter().enumerate().rev() {
+            if !self.visited.contains(position) || !plugin.hooks.sees_response() {
                 continue;
             }
             // Several ranges would hide the content's type, by which a plugin decides what to edit.
             if plugin.contract == Contract::V2 && !response.head.headers.contains_key(CONTENT_RANGE) {
                 self.require_whole(plugin, &response.head)?;
             }
+
+            // The verdict on the head decides whether the plugin reads or observes the body.
             let mut seen = Seen::default();
             let mut step = if plugin.hooks.contains(Hook::Response) {
                 let subject = self.subject(Hook::Response, &response);
                 let call = |retryable| on_response(plugin, Subject { retryable, ..subject });
-                let mut called = Exchange::retryable(retries.as_deref(), i, call).await;
+                let mut called = Exchange::retryable(retries.as_deref(), position, call).await;
                 if let Ok((_, subject)) = &mut called
-                    && self.accept_retry(i, subject, response.head.status)
+                    && self.accept_retry(position, subject, response.head.status)
                 {
                     return Ok(response);
                 }
@@ -86,27 +96,26 @@ impl Exchange {
                 if let Ok((verdict, subject)) = &called {
                     seen = subject.seen;
                     if subject.pins_instance() && !matches!(verdict, ResponseVerdict::Respond(_)) {
-                        self.prepare(plugin, &mut response, body, seen, true)?;
+                        self.prepare_stream(plugin, &mut response, body, seen)?;
                     }
                 }
-                self.commit(plugin, called, &mut response, body, None)?
+                self.commit(plugin, called, &mut response, body, HookInput::HeadOnly)?
             } else if plugin.hooks.contains(Hook::ResponseBody) {
                 Step::ReadBody { allows_partial: false }
             } else {
                 Step::Observe
             };
+
             if let Step::ReadBody { allows_partial } = step
                 && self.may_have_body(&response)
             {
-                self.prepare(plugin, &mut response, body, seen, allows_partial)?;
-                let hook = self.on_response_body(
-                    (i, plugin),
-                    &mut response,
-                    body,
-                    (seen, allows_partial),
-                    retries.as_deref(),
-                );
-                step = Box::pin(hook).await?;
+                if allows_partial {
+                    self.prepare_stream(plugin, &mut response, body, seen)?;
+                } else {
+                    self.prepare_whole(plugin, &response.head, seen)?;
+                }
+                let call = BodyCall { position, plugin, seen, allows_partial, retries: retries.as_deref() };
+                step = Box::pin(self.on_response_body(call, &mut response, body)).await?;
                 if self.retry.is_some() {
                     return Ok(response);
                 }
@@ -115,6 +124,7 @@ impl Exchange {
                 observers.push(plugin.clone());
             }
         }
+
         if let Some(head) = &self.head
             && !observers.is_empty()
         {
@@ -136,7 +146,8 @@ impl Exchange {
             && self.head.as_ref().is_some_and(|request| request.headers.contains_key(RANGE))
     }
 
-    /// Whether a plugin that edits bodies has decided by a coding or a status that the client chose.
+    /// Whether a plugin that edits bodies has decided by a coding or a status that the client chose, with
+    /// `Accept-Encoding` or `Range`. Its call must then be repeated, or the client could bypass the plugin.
     fn may_decide_otherwise(
         &self,
         plugin: &Version,
@@ -145,10 +156,15 @@ impl Exchange {
         subject: &Subject,
     ) -> bool {
         let seen = subject.seen;
-        (plugin.hooks.contains(Hook::ResponseBody) || plugin.hooks.contains(Hook::Transform))
-            && !matches!(verdict, ResponseVerdict::Respond(_))
-            && (seen.coding && plain::can_decode(&response.headers)
-                || seen.status && !seen.range && !wants_body(verdict, subject) && self.is_range(response))
+        let edits_bodies =
+            plugin.hooks.contains(Hook::ResponseBody) || plugin.hooks.contains(Hook::Transform);
+        if !edits_bodies || matches!(verdict, ResponseVerdict::Respond(_)) {
+            return false;
+        }
+        if seen.coding && plain::can_decode(&response.headers) {
+            return true;
+        }
+        seen.status && !seen.range && !wants_body(verdict, subject) && self.is_range(response)
     }
 
     /// Calls `on-response` with the head of the plain, whole response. Returns `None` if the `first` call stands.
@@ -161,18 +177,19 @@ impl Exchange {
         let is_range = !first.seen.range && self.is_range(response);
         let transforms = first.pins_instance();
         plugin.release(first.take_instance());
+
         let subject = |head| Subject::response(Hook::Response, self.head.clone(), head);
         let plain = plain::head(response, is_range);
         let mut called = on_response(plugin, subject(&plain)).await;
         if let Ok((verdict, second)) = &mut called {
             if !wants_body(verdict, second) {
-                // It transforms only encoded bodies, and needs an instance again.
-                return Ok(if transforms {
-                    Some(on_response(plugin, subject(response)).await)
-                } else {
-                    None
-                });
+                if !transforms {
+                    return Ok(None);
+                }
+                // The plugin transforms only encoded bodies, and the instance of its first call has been released.
+                return Ok(Some(on_response(plugin, subject(response)).await));
             }
+            // This call has seen a head without the coding, so the body must be decoded for it.
             second.seen.coding = false;
             if is_range {
                 plugin.release(second.take_instance());
@@ -182,13 +199,16 @@ impl Exchange {
         Ok(Some(called))
     }
 
-    /// Fails for a range. The caller may then request the whole response.
+    /// Fails if the response is a range. The caller may then request the whole response, once and only for a safe
+    /// method. In any other case, the failure counts as the plugin's.
     fn require_whole(&mut self, plugin: &Version, response: &ResponseHead) -> Result<(), PluginError> {
         if !self.is_range(response) {
             return Ok(());
         }
         let Some(request) = &self.head else { return Ok(()) };
-        if !request.method.is_safe() || std::mem::replace(&mut self.wants_whole_body, true) {
+        if request.method.is_safe() && !self.wants_whole_body {
+            self.wants_whole_body = true;
+        } else {
             plugin.record(&Failed::new(
                 Cause::Error,
                 "cannot get a whole body: the service responded with 206",
@@ -197,42 +217,46 @@ impl Exchange {
         Err(PluginError::Failed)
     }
 
-    /// Sees to it that a plugin gets a whole body, and a plain one if it `streams`. `on_error` does not apply, since a
-    /// client could otherwise bypass the plugin.
-    fn prepare(
+    /// Fails for a range, unless the plugin handles ranges itself. `on_error` does not apply, since a client could
+    /// otherwise bypass the plugin.
+    fn prepare_whole(
+        &mut self,
+        plugin: &Version,
+        response: &ResponseHead,
+        seen: Seen,
+    ) -> Result<(), PluginError> {
+        if seen.range { Ok(()) } else { self.require_whole(plugin, response) }
+    }
+
+    /// Sees to it that a plugin which reads the body as it streams gets a whole and plain one. `on_error` does not
+    /// apply, since a client could otherwise bypass the plugin.
+    fn prepare_stream(
         &mut self,
         plugin: &Arc<Version>,
         response: &mut Response,
         source: &mut impl ReadBody,
         seen: Seen,
-        streams: bool,
     ) -> Result<(), PluginError> {
-        if !seen.range {
-            self.require_whole(plugin, &response.head)?;
+        self.prepare_whole(plugin, &response.head, seen)?;
+        let decoder = plugin.require(plain::decoder(plugin, &response.head.headers, seen))?;
+        let Some(decoder) = decoder else { return Ok(()) };
+        if self.may_have_body(response) {
+            plugin.require(EditedBody { source, replacement: &mut response.body }.transform(decoder))?;
         }
-        if streams
-            && let Some(decoder) = plugin.require(plain::decoder(plugin, &response.head.headers, seen))?
-        {
-            if self.may_have_body(response) {
-                plugin.require(EditedBody { source, replacement: &mut response.body }.transform(decoder))?;
-            }
-            edit_headers(
-                Arc::make_mut(&mut response.head.headers),
-                vec![Edit::Remove(CONTENT_ENCODING)],
-                true,
-            );
-        }
+        mark_decoded(&mut response.head);
         Ok(())
     }
 
-    /// Calls the hook with a decoded copy of an encoded body. Unless it edits that, the client gets the original.
+    /// Calls `on-response-body`, with a decoded copy of an encoded body. Unless the plugin edits that copy, the client
+    /// gets the original.
     async fn call_with_body(
         &self,
         plugin: &Version,
         response: &mut Response,
         source: &mut impl ReadBody,
         received: &mut Buffered,
-        (seen, retryable): (Seen, Retryable),
+        seen: Seen,
+        retryable: Retryable,
     ) -> Called {
         let encoded_len = received.data.len();
         let is_encoded = !seen.coding && metadata::coding(&response.head.headers).is_some();
@@ -247,59 +271,62 @@ impl Exchange {
             received.data = data;
             is_decoded = true;
         }
-        let subject = subject.with_body(&received.data, received.is_partial);
+
+        let subject = received.describe_in(subject);
         let params = (handle(), handle(), received.data.clone());
         let call = plugin.call(subject, |exports| exports.response_body, params);
         let (verdict, subject) = received.during(plugin, call).await?;
+
         let is_edited = subject.pins_instance() || subject.new_body().is_some();
         if is_decoded
             && (is_edited || subject.overlay.edits.iter().any(|edit| edit.name() == CONTENT_ENCODING))
         {
-            edit_headers(
-                Arc::make_mut(&mut response.head.headers),
-                vec![Edit::Remove(CONTENT_ENCODING)],
-                true,
-            );
-            match source.stream().filter(|stream| response.body.is_none() && stream.has_trailers()) {
-                Some(stream) => stream.splice(encoded_len, &received.data),
-                None => response.body = Some(received.data.clone()),
+            mark_decoded(&mut response.head);
+            match source.stream() {
+                // Splicing keeps the trailers.
+                Some(stream) if response.body.is_none() && stream.has_trailers() => {
+                    stream.splice(encoded_len, &received.data)
+                }
+                _ => response.body = Some(received.data.clone()),
             }
         } else if is_encoded && !is_decoded && !subject.seen.handles_coding() && subject.retry().is_none() {
-            // It has taken the encoded bytes for the content.
+            // The plugin has mistaken the encoded bytes for the content.
             return Err(plain::undecodable());
         }
         Ok((verdict, subject))
     }
 
+    /// Buffers the body and calls `on-response-body`.
     async fn on_response_body(
         &mut self,
-        (at, plugin): (usize, &Arc<Version>),
+        call: BodyCall<'_>,
         response: &mut Response,
         source: &mut impl ReadBody,
-        (seen, allows_partial): (Seen, bool),
-        retries: Option<&dyn Retries>,
     ) -> Result<Step, PluginError> {
+        let BodyCall { position, plugin, seen, allows_partial, retries } = call;
         let mut body = EditedBody { source, replacement: &mut response.body };
-        let called = match body.buffer(plugin, allows_partial).await {
-            Ok(Ok(mut received)) => {
-                let mut called = Exchange::retryable(retries, at, |retryable| {
-                    self.call_with_body(plugin, response, source, &mut received, (seen, retryable))
-                })
-                .await;
-                if let Ok((_, subject)) = &mut called
-                    && self.accept_retry(at, subject, response.head.status)
-                {
-                    return Ok(Step::Next);
-                }
-                return self.commit(plugin, called, response, source, Some(&received));
-            }
+        let mut received = match body.buffer(plugin, allows_partial).await {
+            Ok(Ok(received)) => received,
             Ok(Err(BodyError::TooLarge)) => {
-                Err(Failed::new(Cause::Error, "the response body exceeds max_body"))
+                return skip_or_reject(
+                    plugin,
+                    Failed::new(Cause::Error, "the response body exceeds max_body"),
+                );
             }
             Ok(Err(BodyError::Unreadable)) => return Err(PluginError::BodyUnreadable),
-            Err(failed) => Err(failed),
+            Err(failed) => return skip_or_reject(plugin, failed),
         };
-        self.commit(plugin, called, response, source, None)
+
+        let mut called = Exchange::retryable(retries, position, |retryable| {
+            self.call_with_body(plugin, response, source, &mut received, seen, retryable)
+        })
+        .await;
+        if let Ok((_, subject)) = &mut called
+            && self.accept_retry(position, subject, response.head.status)
+        {
+            return Ok(Step::Next);
+        }
+        self.commit(plugin, called, response, source, HookInput::Body(&received))
     }
 
     fn subject(&self, hook: Hook, response: &Response) -> Subject {
@@ -313,20 +340,12 @@ impl Exchange {
         called: Called,
         response: &mut Response,
         source: &mut impl ReadBody,
-        received: Option<&Buffered>,
+        input: HookInput<'_>,
     ) -> Result<Step, PluginError> {
-        let needs =
-            |hook, step| if plugin.hooks.contains(hook) { Ok(step) } else { Err(Failed::missing_hook(hook)) };
-        let checked = called.and_then(|(verdict, subject)| match verdict {
-            ResponseVerdict::Next => Ok((Step::Next, None, subject)),
-            ResponseVerdict::ReadBody => {
-                let allows_partial = subject.changes.as_ref().is_some_and(|changes| changes.allows_partial);
-                Ok((needs(Hook::ResponseBody, Step::ReadBody { allows_partial })?, None, subject))
-            }
-            ResponseVerdict::ObserveBody => Ok((needs(Hook::ResponseChunk, Step::Observe)?, None, subject)),
-            ResponseVerdict::Respond(reply) => Ok((Step::Next, Some(plugin.check_response(reply)?), subject)),
-        });
-        let Some((step, reply, mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
+        let checked =
+            called.and_then(|(verdict, subject)| Ok((validate(plugin, verdict, &subject)?, subject)));
+        let Some(((step, reply), mut subject)) = plugin.settle(checked)? else { return Ok(Step::Next) };
+
         if let Some(head) = &mut self.head {
             subject.commit_state(head);
         }
@@ -338,38 +357,71 @@ impl Exchange {
             response.body = Some(body);
             return Ok(step);
         }
+
         response.head.status = subject.status;
-        let new = subject.changes.and_then(|changes| changes.body);
+        let replaced = input.body().zip(subject.changes.and_then(|changes| changes.body));
         let edits = subject.overlay.into_edits();
-        let is_edited = instance.is_some() && !response.head.status.is_informational()
-            || received.zip(new.as_ref()).is_some_and(|(received, new)| received.data != new);
-        if is_edited || !edits.is_empty() {
-            edit_headers(Arc::make_mut(&mut response.head.headers), edits, is_edited);
+        let is_body_edited = (instance.is_some() && !response.head.status.is_informational())
+            || replaced.as_ref().is_some_and(|(received, new)| received.data != new);
+        if is_body_edited || !edits.is_empty() {
+            edit_headers(Arc::make_mut(&mut response.head.headers), edits, is_body_edited);
         }
-        let head = if instance.is_some() && self.may_have_body(response) { self.head.clone() } else { None };
-        let is_service_body = response.body.is_none() && self.may_have_body(response);
-        let mut body = EditedBody { source, replacement: &mut response.body };
-        if let Some((received, new)) =
-            received.zip(new).filter(|(received, new)| !received.is_partial || received.data != new)
-        {
-            // A gRPC response has its status in the trailers.
-            match body.source.stream().filter(|stream| is_service_body && stream.has_trailers()) {
-                Some(stream) => stream.splice(received.data.len(), &new),
-                None => body.replace(received, new),
-            }
+
+        if let Some((received, new)) = replaced {
+            self.replace_body(response, source, received, new);
         }
-        match (instance, head) {
-            (Some(instance), Some(head)) => {
-                let written = self.written.get_or_insert_default().clone();
-                plugin.settle(body.transform(Transform::new(plugin.clone(), instance, head, written)))?;
-            }
-            (unused, _) => plugin.release(unused),
+        if let Some(instance) = instance {
+            self.start_transform(plugin, instance, response, source)?;
         }
         Ok(step)
     }
+
+    /// Replaces the bytes that a call has received with its `new` ones.
+    fn replace_body(
+        &self,
+        response: &mut Response,
+        source: &mut impl ReadBody,
+        received: &Buffered,
+        new: Bytes,
+    ) {
+        if received.is_partial && received.data == new {
+            return;
+        }
+        let is_service_body = response.body.is_none() && self.may_have_body(response);
+        let mut body = EditedBody { source, replacement: &mut response.body };
+        match body.source.stream() {
+            // Splicing keeps the trailers, in which a gRPC response has its status.
+            Some(stream) if is_service_body && stream.has_trailers() => {
+                stream.splice(received.data.len(), &new)
+            }
+            _ => body.replace(received, new),
+        }
+    }
+
+    /// Streams the body through the instance that a call has pinned, or releases the instance if there is no body.
+    fn start_transform(
+        &mut self,
+        plugin: &Arc<Version>,
+        instance: Box<Instance>,
+        response: &mut Response,
+        source: &mut impl ReadBody,
+    ) -> Result<(), PluginError> {
+        let head = match &self.head {
+            Some(head) if self.may_have_body(response) => head.clone(),
+            _ => {
+                plugin.release(Some(instance));
+                return Ok(());
+            }
+        };
+        let written = self.written.get_or_insert_default().clone();
+        let transform = Transform::new(plugin.clone(), instance, head, written);
+        plugin.settle(EditedBody { source, replacement: &mut response.body }.transform(transform))?;
+        Ok(())
+    }
 }
 
-/// Applies a call's edits. If it has edited the body too, first removes the headers of the old one.
+/// Applies a call's header edits. If the call has edited the body too, first removes the headers that describe the old
+/// body.
 pub(super) fn edit_headers(headers: &mut HeaderMap, edits: Vec<Edit>, is_body_edited: bool) {
     if is_body_edited {
         metadata::edited(headers);
@@ -377,6 +429,40 @@ pub(super) fn edit_headers(headers: &mut HeaderMap, edits: Vec<Edit>, is_body_ed
     for edit in edits {
         edit.apply(headers);
     }
+}
+
+/// Updates a head for a body whose content coding has been removed.
+fn mark_decoded(head: &mut ResponseHead) {
+    let headers = Arc::make_mut(&mut head.headers);
+    metadata::edited(headers);
+    Edit::Remove(CONTENT_ENCODING).apply(headers);
+}
+
+/// Returns the next step for a verdict, and the response that replaces the service's if the plugin has made one.
+fn validate(
+    plugin: &Version,
+    verdict: ResponseVerdict,
+    subject: &Subject,
+) -> Result<(Step, Option<LocalResponse>), Failed> {
+    let require = |hook| if plugin.hooks.contains(hook) { Ok(()) } else { Err(Failed::missing_hook(hook)) };
+    match verdict {
+        ResponseVerdict::Next => Ok((Step::Next, None)),
+        ResponseVerdict::ReadBody => {
+            require(Hook::ResponseBody)?;
+            Ok((Step::ReadBody { allows_partial: subject.allows_partial() }, None))
+        }
+        ResponseVerdict::ObserveBody => {
+            require(Hook::ResponseChunk)?;
+            Ok((Step::Observe, None))
+        }
+        ResponseVerdict::Respond(reply) => Ok((Step::Next, Some(plugin.check_response(reply)?))),
+    }
+}
+
+/// Records a failure and applies `on_error`, which either skips the plugin or rejects the response.
+fn skip_or_reject(plugin: &Version, failed: Failed) -> Result<Step, PluginError> {
+    plugin.settle::<()>(Err(failed))?;
+    Ok(Step::Next)
 }
 
 fn wants_body(verdict: &ResponseVerdict, subject: &Subject) -> bool {

@@ -1,4 +1,4 @@
-//! `request.retry`, between a plugin's call and the node.
+//! The interface between a plugin's call of `request.retry` and the node.
 
 use http::StatusCode;
 
@@ -6,10 +6,11 @@ use crate::call::subject::Retryable;
 
 /// The node's side of `request.retry`.
 pub trait Retries: Send + Sync {
-    /// What the call of this plugin may do. That must stay true until [`Retries::end_call`].
+    /// Returns how the next call of the plugin at this position may retry. That must stay true until
+    /// [`Retries::end_call`].
     fn begin_call(&self, plugin: usize) -> Retryable;
 
-    /// The call has returned.
+    /// Reports that the plugin's call has returned.
     fn end_call(&self) {}
 }
 
@@ -19,7 +20,7 @@ pub trait Retries: Send + Sync {
 pub struct Retry {
     /// The position of the plugin in the chain.
     pub plugin: usize,
-    /// The request keeps its body.
+    /// Whether the request keeps its body.
     pub with_body: bool,
     /// The status of the response that is discarded.
     pub status: StatusCode,

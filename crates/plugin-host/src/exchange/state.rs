@@ -10,6 +10,7 @@ use smol_str::SmolStr;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::observer::{self, Observer};
+use super::plugin_set::PluginSet;
 use super::retry::{Retries, Retry};
 use super::target::TargetAdditions;
 use super::transform::WrittenState;
@@ -26,15 +27,15 @@ use crate::version::Version;
 /// The plugins that saw a request, and their state. Dropping it runs their `on-complete`, so that happens exactly once.
 pub struct Exchange {
     pub(super) chain: Arc<Chain>,
-    /// Bit set of the plugins that match an endpoint on the request's way.
-    pub(super) matched: u64,
-    /// Those that saw the request.
-    pub(super) visited: u64,
-    /// Those whose `on-complete` is up to this exchange, rather than to that of another attempt.
-    pub(super) incomplete: u64,
-    /// The index of the last plugin that saw the request.
+    /// The plugins that match an endpoint on the request's way.
+    pub(super) matched: PluginSet,
+    /// The plugins that have seen the request.
+    pub(super) visited: PluginSet,
+    /// The plugins whose `on-complete` is up to this exchange, rather than to that of another attempt.
+    pub(super) incomplete: PluginSet,
+    /// The position of the last plugin that saw the request.
     pub(super) last: usize,
-    /// The request as the plugins left it. Dropped after the request hooks unless something needs it later.
+    /// The request as the plugins left it. It is dropped after the request hooks, unless something needs it later.
     pub(super) head: Option<Arc<RequestHead>>,
     /// The request as `on-authenticate` last left it. It has the client's credentials, so no other plugin gets it.
     pub(super) authenticated: Option<Arc<RequestHead>>,
@@ -42,24 +43,26 @@ pub struct Exchange {
     pub(super) upstream: Option<Box<ChosenUpstream>>,
     pub(super) response_edits: Vec<Edit>,
     pub(super) observer: Option<Observer>,
-    /// Set if a plugin has `on-complete`.
+    /// The time at which the first plugin with `on-complete` saw the request, if one has.
     pub(super) started: Option<Instant>,
     pub(super) completion: Option<Box<Completion>>,
-    /// The index of the plugin that has responded.
+    /// The position of the plugin that has responded.
     pub(super) responder: Option<usize>,
-    /// Set if a plugin transforms a body.
+    /// The state that transforms have written, if a plugin transforms a body.
     pub(super) written: Option<WrittenState>,
     pub(super) wants_whole_body: bool,
-    /// Delays the `on-unload` of the plugins that saw the request.
+    /// The tokens that delay the `on-unload` of the plugins that saw the request.
     pub(super) in_flight: Vec<TaskTrackerToken>,
     pub(super) way: Way,
     pub(super) additions: TargetAdditions,
     pub(super) own_log: Option<Box<OwnLog>>,
+    /// The node's permission to retry, which the next run of the response hooks takes.
     pub(super) retries: Option<Box<dyn Retries>>,
+    /// The retry that a plugin has requested.
     pub(super) retry: Option<Retry>,
 }
 
-/// The header edits of a request whose caller keeps no log, as those of the released methods do not.
+/// The header edits of a request whose caller keeps no log, because it uses the methods in `released`.
 pub(super) struct OwnLog {
     pub(super) client_headers: Arc<HeaderMap>,
     pub(super) edits: HeaderLog,
@@ -70,9 +73,9 @@ impl Chain {
     pub fn start(self: Arc<Self>) -> Exchange {
         Exchange {
             chain: self,
-            matched: 0,
-            visited: 0,
-            incomplete: 0,
+            matched: PluginSet::default(),
+            visited: PluginSet::default(),
+            incomplete: PluginSet::default(),
             last: 0,
             head: None,
             authenticated: None,
@@ -99,40 +102,47 @@ impl Exchange {
     /// Adds the request's endpoint to its way, with those whose routes have forwarded it. The plugins of each one run,
     /// so that no reroute can bypass a guard.
     pub fn enter(&mut self, endpoint: Option<&SmolStr>, via: &[SmolStr]) {
-        for (at, plugin) in self.chain.plugins.iter().enumerate() {
-            if self.matched & (1 << at) == 0 && plugin.matches_way(endpoint, via) {
-                self.matched |= 1 << at;
+        for (position, plugin) in self.chain.plugins.iter().enumerate() {
+            if !self.matched.contains(position) && plugin.matches_way(endpoint, via) {
+                self.matched.insert(position);
             }
         }
-        if let Some(head) = self.head.as_mut().filter(|head| head.endpoint.as_ref() != endpoint) {
-            Arc::make_mut(head).endpoint = endpoint.cloned();
-        }
+        self.set_head_endpoint(endpoint);
         self.upstream.take_if(|chosen| !chosen.is_for(endpoint));
     }
 
-    /// The agent that a plugin has chosen at the present endpoint.
+    /// Sets the endpoint that later hooks see. The head is copied only if that changes it.
+    pub(super) fn set_head_endpoint(&mut self, endpoint: Option<&SmolStr>) {
+        if let Some(head) = &mut self.head
+            && head.endpoint.as_ref() != endpoint
+        {
+            Arc::make_mut(head).endpoint = endpoint.cloned();
+        }
+    }
+
+    /// Returns the agent that a plugin has chosen at the present endpoint.
     pub fn upstream(&self) -> Option<&ChosenUpstream> {
         self.upstream.as_deref()
     }
 
-    /// The position of the first plugin that matches the way and has not run.
+    /// Returns the position of the first plugin that matches the way and has not run.
     pub fn next_plugin(&self) -> Option<usize> {
-        let pending = self.matched & !self.visited;
-        (pending != 0).then(|| pending.trailing_zeros() as usize)
+        self.pending().first()
     }
 
-    /// Whether one of those plugins can transform the request body.
+    /// Whether a plugin that matches the way and has not run can transform the request body.
     pub fn may_transform(&self) -> bool {
-        self.select(self.matched & !self.visited)
+        self.select(self.pending())
             .filter_map(|plugin| plugin.compiled())
             .any(|compiled| compiled.imports_transform)
     }
 
-    /// Prepares the hooks that follow a request, for a plugin that sees it.
-    pub(super) fn visit(&mut self, at: usize) {
-        let plugin = &self.chain.plugins[at];
-        self.visited |= 1 << at;
-        self.incomplete |= 1 << at;
+    /// Records that the plugin at this position sees the request, so that its later hooks run and its `on-unload`
+    /// waits.
+    pub(super) fn visit(&mut self, position: usize) {
+        let plugin = &self.chain.plugins[position];
+        self.visited.insert(position);
+        self.incomplete.insert(position);
         if plugin.hooks.contains(Hook::Complete) {
             self.started.get_or_insert_with(Instant::now);
         }
@@ -141,21 +151,25 @@ impl Exchange {
         }
     }
 
-    /// The last plugin that saw the request. If the chain stopped early, this is the one that responded or failed.
+    /// Returns the name of the last plugin that saw the request. If the chain stopped early, this is the one that
+    /// responded or failed.
     pub fn last(&self) -> Option<&str> {
-        (self.visited != 0).then(|| self.chain.plugins[self.last].config.name.as_str())
+        if self.visited.is_empty() {
+            return None;
+        }
+        Some(self.chain.plugins[self.last].config.name.as_str())
     }
 
     /// Whether a plugin that could deny requests for `endpoint` has not seen this one.
     #[deprecated(note = "use `enter` and `next_plugin`, which run that plugin")]
     pub fn skips_guard_of(&self, endpoint: &str) -> bool {
         let guards = [Hook::Request, Hook::RequestBody, Hook::Connect];
-        self.select(!self.visited).any(|plugin| {
+        self.select(self.visited.complement()).any(|plugin| {
             guards.into_iter().any(|hook| plugin.hooks.contains(hook)) && plugin.matches(Some(endpoint))
         })
     }
 
-    /// Whether the caller must keep this until the request ends.
+    /// Whether the caller must keep the exchange until the request ends.
     pub fn is_needed(&self) -> bool {
         self.head.is_some()
             || !self.response_edits.is_empty()
@@ -163,12 +177,12 @@ impl Exchange {
             || !self.in_flight.is_empty()
     }
 
-    /// The request headers, if a later hook can read them.
+    /// Returns the request headers, if a later hook can read them.
     pub fn headers(&self) -> Option<&HeaderMap> {
         self.head.as_ref().map(|head| &*head.headers)
     }
 
-    /// Replaces the request headers that those hooks read.
+    /// Replaces the request headers that later hooks read.
     pub fn set_headers(&mut self, headers: HeaderMap) {
         if let Some(head) = &mut self.head {
             Arc::make_mut(head).headers = Arc::new(headers);
@@ -180,24 +194,26 @@ impl Exchange {
         self.visited().any(|plugin| plugin.hooks.sees_response())
     }
 
-    /// Header edits that request hooks made for the response, proxied or local.
+    /// Returns the header edits that request hooks have made for the response, whether it is proxied or local.
     pub fn response_edits(&self) -> &[Edit] {
         &self.response_edits
     }
 
-    /// The state that the request and response hooks stored.
+    /// Returns the state that the request and response hooks have stored.
     pub fn state(&self) -> Option<&RequestState> {
         self.head.as_ref().or(self.authenticated.as_ref())?.state.as_deref()
     }
 
-    /// The same state, for the next hook.
+    /// Returns a shared reference to [`Exchange::state`], for the head that the next hook gets.
     pub(super) fn latest_state(&self) -> Option<Arc<RequestState>> {
         self.head.as_ref().or(self.authenticated.as_ref())?.state.clone()
     }
 
     /// Adds what the transforms have stored so far to [`Exchange::state`].
     pub fn collect_state(&mut self) {
-        if let Some((written, head)) = self.written.as_ref().zip(self.head.as_mut()) {
+        if let Some(written) = &self.written
+            && let Some(head) = &mut self.head
+        {
             observer::merge_state(head, written);
         }
     }
@@ -209,7 +225,7 @@ impl Exchange {
         }
     }
 
-    /// Does that for all of a body.
+    /// Passes a whole response body to the plugins that observe it: at once if it is complete, or else as it streams.
     pub fn add_observer(&self, body: &mut BodyStream) {
         match &self.observer {
             Some(observer) if !body.is_complete() => body.add(observer.tap()),
@@ -217,12 +233,14 @@ impl Exchange {
         }
     }
 
-    /// Whether the response hooks have failed because a plugin cannot work on a range. They may run again.
+    /// Whether the response hooks have failed because a plugin cannot work on a range. The caller may then request the
+    /// whole body, and run them again.
     pub fn wants_whole_body(&self) -> bool {
         self.wants_whole_body
     }
 
-    /// How much of a transformed request body of this length may be buffered, if it fits a plugin's `max_body`.
+    /// Returns how much of a transformed request body may be buffered, or `None` if its original `length` fits no
+    /// plugin's `max_body`.
     pub fn buffer_limit(&self, length: u64) -> Option<usize> {
         self.visited()
             .filter(|plugin| length <= plugin.config.max_body.0)
@@ -230,7 +248,7 @@ impl Exchange {
             .max()
     }
 
-    /// Whether a plugin has `on-complete`.
+    /// Whether a plugin that saw the request has `on-complete`.
     pub fn wants_completion(&self) -> bool {
         self.started.is_some()
     }
@@ -240,13 +258,18 @@ impl Exchange {
         self.completion = Some(Box::new(completion));
     }
 
+    /// Returns the plugins that match the way and have not run.
+    fn pending(&self) -> PluginSet {
+        self.matched.difference(self.visited)
+    }
+
     fn visited(&self) -> impl DoubleEndedIterator<Item = &Arc<Version>> {
         self.select(self.visited)
     }
 
-    fn select(&self, set: u64) -> impl DoubleEndedIterator<Item = &Arc<Version>> {
+    fn select(&self, set: PluginSet) -> impl DoubleEndedIterator<Item = &Arc<Version>> {
         let plugins = self.chain.plugins.iter().enumerate();
-        plugins.filter(move |(i, _)| set & (1 << i) != 0).map(|(_, plugin)| plugin)
+        plugins.filter(move |(position, _)| set.contains(*position)).map(|(_, plugin)| plugin)
     }
 }
 
@@ -255,18 +278,21 @@ impl Drop for Exchange {
         let Some(started) = self.started else { return };
         // Without a head, no plugin has seen the request except in `on-authenticate`.
         let Some(head) = self.head.take().or_else(|| self.authenticated.take()) else { return };
-        let canceled = || Completion {
-            status: 0,
-            error: Some("canceled".into()),
-            bytes_in: 0,
-            bytes_out: 0,
-            duration_ms: started.elapsed().as_millis() as u64,
+
+        let completion = match self.completion.take() {
+            Some(completion) => *completion,
+            None => Completion {
+                status: 0,
+                error: Some("canceled".into()),
+                bytes_in: 0,
+                bytes_out: 0,
+                duration_ms: started.elapsed().as_millis() as u64,
+            },
         };
-        let completion = self.completion.take().map_or_else(canceled, |completion| *completion);
         let plugins =
             self.select(self.incomplete).rev().filter(|plugin| plugin.hooks.contains(Hook::Complete));
         let plugins = plugins.cloned().collect();
         let in_flight = std::mem::take(&mut self.in_flight);
-        observer::complete(plugins, head, (self.observer.take(), self.written.take()), completion, in_flight);
+        observer::complete(plugins, head, self.observer.take(), self.written.take(), completion, in_flight);
     }
 }

@@ -1,4 +1,4 @@
-//! What plugins have added to a request's query, path and body. It is withheld by the same rule as their headers.
+//! The plugins' additions to a request's query, path and body. They are withheld by the same rule as added headers.
 
 use std::cell::LazyCell;
 use std::collections::HashSet;
@@ -16,7 +16,7 @@ pub(super) struct TargetAdditions(Vec<Addition>);
 
 #[derive(Clone)]
 struct Addition {
-    /// The position of the plugin that has made it.
+    /// The position of the plugin that has made the addition.
     plugin: usize,
     part: Part,
     provenance: Provenance,
@@ -25,37 +25,44 @@ struct Addition {
 
 #[derive(Clone, PartialEq, Eq)]
 enum Part {
-    /// `NAME=VALUE`, as in the query.
+    /// A query parameter, as `NAME=VALUE`.
     Parameter(String),
     /// A secret in the path or the body, which cannot be taken out again.
     Secret,
 }
 
 impl TargetAdditions {
-    /// Records the parameters that a call's new `target` has beyond the old one, and any secret in its path or new body.
+    /// Records the parameters that a call's new `target` has beyond the old one, and any secret in its path or new
+    /// body.
     pub(super) fn record(
         &mut self,
-        at: usize,
+        position: usize,
         has_secret: impl Fn(&[u8]) -> bool,
         old_target: &str,
         target: &str,
         body: &[u8],
     ) {
-        // This is a set because the client chooses how many parameters there are.
+        // The old parameters go into a set, because the client chooses how many there are.
         let old = LazyCell::new(|| parameters(old_target).collect::<HashSet<_>>());
         for pair in parameters(target).filter(|pair| !old.contains(pair)) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let is_credential = looks_like_credential(&name.to_ascii_lowercase(), value.as_bytes())
                 || has_secret(value.as_bytes());
-            self.push(at, Part::Parameter(pair.into()), is_credential);
+            self.push(
+                position,
+                Part::Parameter(pair.into()),
+                Provenance { is_credential, is_inherited: false },
+            );
         }
+
         let (path, _) = target.split_once('?').unwrap_or((target, ""));
         if has_secret(path.as_bytes()) || has_secret(body) {
-            self.push(at, Part::Secret, true);
+            self.push(position, Part::Secret, Provenance { is_credential: true, is_inherited: false });
         }
     }
 
-    /// The additions of an attempt that returns to this checkpoint, after the attempt that had `abandoned`.
+    /// Returns the additions of an attempt that restarts from this checkpoint. `abandoned` has those of the attempt
+    /// before.
     pub(super) fn fork(&self, abandoned: &TargetAdditions) -> TargetAdditions {
         let mut next = self.clone();
         for (addition, before) in next.0.iter_mut().zip(&abandoned.0) {
@@ -77,6 +84,7 @@ impl TargetAdditions {
         if self.0.iter().any(|addition| addition.is_withheld && addition.part == Part::Secret) {
             return Err(ForeignSecret);
         }
+
         let Some((path, _)) = target.split_once('?') else { return Ok(None) };
         if !parameters(target).any(|pair| self.is_withheld(pair)) {
             return Ok(None);
@@ -93,8 +101,7 @@ impl TargetAdditions {
         last.is_some_and(|addition| addition.is_withheld)
     }
 
-    fn push(&mut self, plugin: usize, part: Part, is_credential: bool) {
-        let provenance = Provenance { is_credential, is_inherited: false };
+    fn push(&mut self, plugin: usize, part: Part, provenance: Provenance) {
         self.0.push(Addition { plugin, part, provenance, is_withheld: false });
     }
 }

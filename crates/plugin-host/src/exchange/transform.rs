@@ -26,28 +26,28 @@ type Call = BoxFuture<'static, Result<(Vec<u8>, Subject), Failed>>;
 /// The state that a request's transforms have written. They run beside each other and its other hooks.
 pub(super) type WrittenState = Arc<Mutex<RequestState>>;
 
+/// A filter that passes each chunk of a body through a plugin.
 pub(super) struct Transform {
     plugin: Arc<Version>,
     head: Arc<RequestHead>,
     written: WrittenState,
+    /// The CPU time that earlier chunks have left unused.
     credit: Duration,
-    /// The mutex only makes it `Sync`.
+    /// The mutex is never locked, and only makes the transform `Sync`.
     progress: Mutex<Progress>,
 }
 
 enum Progress {
+    /// The instance waits for the next chunk, and may be evicted meanwhile.
     Idle(Parked),
-    /// The call is kept here, so that a canceled step loses nothing.
+    /// A call is in flight. It is kept here, so that a canceled step loses nothing.
     Calling(Call),
     Ended,
 }
 
 fn park(instance: Box<Instance>, plugin: &Version, head: &RequestHead) -> Progress {
-    Progress::Idle(plugin.shared.env.parking.park(
-        instance,
-        plugin.shared.name.clone(),
-        Client::of(head.client),
-    ))
+    let client = Client::of(head.client);
+    Progress::Idle(plugin.shared.env.parking.park(instance, plugin.shared.name.clone(), client))
 }
 
 impl Transform {
@@ -67,36 +67,41 @@ impl Transform {
         if failed.cause == Cause::Backend { FilterError::PluginBackend } else { FilterError::Plugin }
     }
 
-    fn finish(&mut self, (output, mut subject): (Vec<u8>, Subject)) -> Chunk {
+    /// Takes over the state of a call that has returned, and parks its instance unless the body has ended.
+    fn finish(&mut self, output: Vec<u8>, mut subject: Subject) -> Chunk {
         if let Some(state) = &subject.changes().state {
             self.written.lock().merge(state, self.head.state.as_deref());
         }
         self.credit = subject.credit();
         subject.commit_state(&mut self.head);
-        let (progress, end) = match subject.take_instance() {
-            Some(instance) => (park(instance, &self.plugin, &self.head), None),
-            None => {
-                let trailers = subject.overlay.into_map();
-                (Progress::Ended, Some((!trailers.is_empty()).then_some(trailers)))
-            }
-        };
-        *self.progress.get_mut() = progress;
-        Chunk { data: output.into(), end }
+
+        if let Some(instance) = subject.take_instance() {
+            *self.progress.get_mut() = park(instance, &self.plugin, &self.head);
+            return Chunk { data: output.into(), end: None };
+        }
+
+        *self.progress.get_mut() = Progress::Ended;
+        let trailers = subject.overlay.into_map();
+        let trailers = if trailers.is_empty() { None } else { Some(trailers) };
+        Chunk { data: output.into(), end: Some(trailers) }
     }
 
+    /// Prepares the call of `on-transform` for one chunk.
     fn call(&mut self, instance: Box<dyn Any + Send>, mut input: Chunk) -> Call {
         metadata::remove_trailing_digests(&mut input);
         let Chunk { data: chunk, end } = input;
         let is_end = end.is_some();
-        let mut subject = Subject::forwarded(Hook::Transform, &self.head).with_body(&chunk, false);
+        let mut subject = Subject::forwarded(Hook::Transform, &self.head).with_body(&chunk);
         if let Some(trailers) = end.flatten() {
             subject.overlay = HeaderOverlay::new(Arc::new(trailers));
         }
+
         let changes = subject.changes();
         changes.transforms = true;
         changes.ends_body = is_end;
         changes.credit = self.credit;
         changes.instance = Some(Mutex::new(instance));
+
         let plugin = self.plugin.clone();
         Box::pin(
             async move { plugin.call(subject, |exports| exports.transform, (handle(), chunk, is_end)).await },
@@ -115,10 +120,13 @@ impl BodyFilter for Transform {
             };
             *self.progress.get_mut() = Progress::Calling(self.call(instance, chunk));
         }
+
         let Progress::Calling(call) = self.progress.get_mut() else {
             return Poll::Ready(Err(FilterError::Plugin));
         };
-        let called = ready!(call.as_mut().poll(cx)).map_err(|failed| self.fail(&failed))?;
-        Poll::Ready(Ok(Some(self.finish(called))))
+        match ready!(call.as_mut().poll(cx)) {
+            Ok((output, subject)) => Poll::Ready(Ok(Some(self.finish(output, subject)))),
+            Err(failed) => Poll::Ready(Err(self.fail(&failed))),
+        }
     }
 }

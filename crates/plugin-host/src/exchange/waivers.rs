@@ -1,63 +1,65 @@
-//! The plugins that list `authenticate-replaces-request`, such as `api-key`.
+//! The waivers for plugins that list `authenticate-replaces-request`, such as `api-key`.
 //!
-//! Such a plugin is a guard of every endpoint that it matches, except those whose `any_of` offers it as an alternative. Its
-//! `on-request` is waived only while the request has been at no other.
+//! Such a plugin is a guard of every endpoint that it matches, except those whose `any_of` offers it as an alternative.
+//! Its `on-request` is waived only while the request has not been at an endpoint that it guards.
 
-/// Bit sets of plugins, by their positions in the chain.
+use super::plugin_set::PluginSet;
+
+/// What one request has established about the plugins that an `any_of` may offer.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Waivers {
-    /// Every matching endpoint on the way so far offers them as an alternative.
-    waived: u64,
-    /// Some matching endpoint does not.
-    required: u64,
-    /// They have seen the request without their `on-request`.
-    skipped: u64,
-    /// Some `any_of` on the way names them, so the node has removed the client's key.
-    named: u64,
-    /// Their `on-authenticate` has allowed the request, and may have removed its credential.
-    allowed: u64,
+    /// The plugins that every matching endpoint on the way so far offers as an alternative.
+    waived: PluginSet,
+    /// The plugins that guard an endpoint on the way.
+    required: PluginSet,
+    /// The plugins that have seen the request without their `on-request`.
+    skipped: PluginSet,
+    /// The plugins that an `any_of` on the way names, so that the node has removed the client's key.
+    named: PluginSet,
+    /// The plugins whose `on-authenticate` has allowed the request, and may have removed its credential.
+    allowed: PluginSet,
 }
 
 impl Waivers {
     /// Records that the request is at an endpoint that offers the plugin as an alternative.
-    pub(super) fn waive(&mut self, at: usize) {
-        if self.required & (1 << at) == 0 {
-            self.waived |= 1 << at;
+    pub(super) fn waive(&mut self, position: usize) {
+        if !self.required.contains(position) {
+            self.waived.insert(position);
         }
     }
 
     /// Records that the request is at an endpoint that the plugin guards. Returns whether its `on-request` has been
     /// skipped before, so that the plugin must run again.
-    pub(super) fn require(&mut self, at: usize) -> bool {
-        let was_skipped = self.skipped & (1 << at) != 0;
-        self.required |= 1 << at;
-        self.waived &= !(1 << at);
-        self.skipped &= !(1 << at);
+    pub(super) fn require(&mut self, position: usize) -> bool {
+        let was_skipped = self.skipped.contains(position);
+        self.required.insert(position);
+        self.waived.remove(position);
+        self.skipped.remove(position);
         was_skipped
     }
 
     /// Returns whether the plugin's `on-request` is waived, and if so, records that it is skipped.
-    pub(super) fn try_skip(&mut self, at: usize) -> bool {
-        let is_waived = self.waived & (1 << at) != 0;
+    pub(super) fn try_skip(&mut self, position: usize) -> bool {
+        let is_waived = self.waived.contains(position);
         if is_waived {
-            self.skipped |= 1 << at;
+            self.skipped.insert(position);
         }
         is_waived
     }
 
-    pub(super) fn record_named(&mut self, at: usize) {
-        self.named |= 1 << at;
+    pub(super) fn record_named(&mut self, position: usize) {
+        self.named.insert(position);
     }
 
-    pub(super) fn is_named(self, at: usize) -> bool {
-        self.named & (1 << at) != 0
+    pub(super) fn is_named(self, position: usize) -> bool {
+        self.named.contains(position)
     }
 
-    pub(super) fn record_allowed(&mut self, at: usize) {
-        self.allowed |= 1 << at;
+    pub(super) fn record_allowed(&mut self, position: usize) {
+        self.allowed.insert(position);
     }
 
-    pub(super) fn has_allowed(self, at: usize) -> bool {
-        self.allowed & (1 << at) != 0
+    pub(super) fn has_allowed(self, position: usize) -> bool {
+        self.allowed.contains(position)
     }
 }

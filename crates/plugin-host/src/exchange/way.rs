@@ -6,6 +6,7 @@
 use piko_wire::header_log::Foreign;
 use smol_str::SmolStr;
 
+use super::plugin_set::PluginSet;
 use crate::version::Version;
 
 /// The way of one attempt, and the ends of the earlier ones.
@@ -15,10 +16,10 @@ pub(super) struct Way {
     routers: Vec<(usize, SmolStr)>,
     /// The endpoints on the way that the client's token does not permit.
     not_permitted: Vec<SmolStr>,
-    /// Bit set of the plugins that match one of those endpoints, and no other on the way.
-    pub(super) only_not_permitted: u64,
-    /// Bit set of the plugins that belong to the endpoints that the request has [left](Foreign::Left).
-    left: u64,
+    /// The plugins that match an endpoint in `not_permitted`, and no other endpoint on the way.
+    pub(super) only_not_permitted: PluginSet,
+    /// The plugins that belong to the endpoints that the request has [left](Foreign::Left).
+    left: PluginSet,
     tried: Vec<Tried>,
     /// The plugin that has started this attempt.
     pub(super) owner: Option<Owner>,
@@ -28,7 +29,7 @@ pub(super) struct Way {
 #[derive(Clone)]
 struct Tried {
     endpoint: SmolStr,
-    /// The endpoints that its routers have chosen. Routes or a later router may have led on from there.
+    /// The endpoints that the attempt's routers have chosen. Routes or a later router may have led on from there.
     choices: Vec<SmolStr>,
 }
 
@@ -41,9 +42,9 @@ impl Tried {
 /// The plugin that a checkpoint is for, by its position.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Owner {
-    /// It runs again, and edits the request for the new attempt.
+    /// A plugin that may retry. It runs again, and edits the request for the new attempt.
     Retrier(usize),
-    /// It has named the fallbacks beside its own choice.
+    /// A plugin that has named fallbacks beside its own choice.
     Fallbacks(usize),
 }
 
@@ -60,19 +61,20 @@ impl Way {
         }
     }
 
-    /// Records that the plugin at this position has matched the way so far, which the request [leaves](Foreign::Left) for
-    /// `target`.
-    pub(super) fn record_departure(&mut self, at: usize, plugin: &Version, target: &str) {
-        let belongs_to_target = match self.choices(at).last() {
+    /// Records that the plugin at this position has matched the way so far, which the request [leaves](Foreign::Left)
+    /// for `target`.
+    pub(super) fn record_departure(&mut self, position: usize, plugin: &Version, target: &str) {
+        let belongs_to_target = match self.choices(position).last() {
             Some(choice) => choice == target,
             None => plugin.matches(Some(target)),
         };
         if !belongs_to_target {
-            self.left |= 1 << at;
+            self.left.insert(position);
         }
     }
 
-    /// The way of an attempt that returns to this checkpoint, after the attempt `abandoned` has gone to `endpoint`.
+    /// Returns the way of an attempt that restarts from this checkpoint, after the attempt `abandoned` has gone to
+    /// `endpoint`.
     pub(super) fn fork(&self, owner: Owner, abandoned: &Way, endpoint: &str) -> Way {
         let choices = abandoned.routers.iter().map(|(_, choice)| choice.clone()).collect();
         let mut tried = abandoned.tried.clone();
@@ -90,51 +92,52 @@ impl Way {
 
     /// Whether any plugin can be foreign.
     pub(super) fn may_have_foreign(&self) -> bool {
-        self.follows_attempt() || !self.not_permitted.is_empty() || self.left != 0
+        self.follows_attempt() || !self.not_permitted.is_empty() || !self.left.is_empty()
     }
 
-    /// The reason why the plugin at this position is foreign to `endpoint`, if it is.
-    pub(super) fn foreign(&self, at: usize, plugin: &Version, endpoint: &str) -> Option<Foreign> {
-        if self.choices(at).any(|choice| choice == endpoint) {
+    /// Returns the reason why the plugin at this position is foreign to `endpoint`, if it is.
+    pub(super) fn foreign(&self, position: usize, plugin: &Version, endpoint: &str) -> Option<Foreign> {
+        if self.choices(position).any(|choice| choice == endpoint) {
             None
-        } else if self.belongs_to_not_permitted(at, plugin, endpoint) {
+        } else if self.belongs_to_not_permitted(position, plugin, endpoint) {
             Some(Foreign::NotPermitted)
-        } else if self.belongs_to_tried(at, plugin, endpoint) {
+        } else if self.belongs_to_tried(position, plugin, endpoint) {
             Some(Foreign::Tried)
-        } else if self.belongs_to_left(at, plugin, endpoint) {
+        } else if self.belongs_to_left(position, plugin, endpoint) {
             Some(Foreign::Left)
         } else {
             None
         }
     }
 
+    /// Returns the endpoints that the plugin at this position has set, in order.
     fn choices(&self, plugin: usize) -> impl Iterator<Item = &SmolStr> {
         self.routers.iter().filter(move |(router, _)| *router == plugin).map(|(_, choice)| choice)
     }
 
-    fn belongs_to_not_permitted(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {
-        match self.choices(at).last() {
+    fn belongs_to_not_permitted(&self, position: usize, plugin: &Version, endpoint: &str) -> bool {
+        match self.choices(position).last() {
             Some(choice) => self.not_permitted.contains(choice),
-            None => self.only_not_permitted & (1 << at) != 0 && !plugin.matches(Some(endpoint)),
+            None => self.only_not_permitted.contains(position) && !plugin.matches(Some(endpoint)),
         }
     }
 
-    fn belongs_to_left(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {
-        let is_router = self.choices(at).next().is_some();
-        self.left & (1 << at) != 0 && (is_router || !plugin.matches(Some(endpoint)))
+    fn belongs_to_left(&self, position: usize, plugin: &Version, endpoint: &str) -> bool {
+        let is_router = self.choices(position).next().is_some();
+        self.left.contains(position) && (is_router || !plugin.matches(Some(endpoint)))
     }
 
-    fn belongs_to_tried(&self, at: usize, plugin: &Version, endpoint: &str) -> bool {
+    fn belongs_to_tried(&self, position: usize, plugin: &Version, endpoint: &str) -> bool {
         // The choice of the plugin that retries is for this attempt, wherever routes lead on from there.
-        if self.owner == Some(Owner::Retrier(at)) && self.choices(at).next().is_some() {
+        if self.owner == Some(Owner::Retrier(position)) && self.choices(position).next().is_some() {
             return false;
         }
         let matches_present = plugin.matches(Some(endpoint));
-        let has_chosen_present = self.owner == Some(Owner::Fallbacks(at));
+        let has_chosen_present = self.owner == Some(Owner::Fallbacks(position));
         let others = self.tried.iter().filter(|tried| tried.endpoint != endpoint);
         others.flat_map(Tried::names).any(|tried| {
-            let has_chosen_tried = self.choices(at).any(|choice| choice == tried);
-            plugin.matches(Some(tried)) && !matches_present || has_chosen_tried && !has_chosen_present
+            let has_chosen_tried = self.choices(position).any(|choice| choice == tried);
+            (plugin.matches(Some(tried)) && !matches_present) || (has_chosen_tried && !has_chosen_present)
         })
     }
 }
