@@ -1,6 +1,6 @@
 //! Names that earlier releases exported, kept so that their users still compile.
 
-// Not a deprecated type alias, through which a variant cannot be imported.
+// This is a re-export rather than a deprecated type alias, because a variant cannot be imported through an alias.
 #[doc(hidden)]
 pub use crate::admin::AdminCommand as Order;
 
@@ -27,7 +27,8 @@ pub mod auth {
 
 /// Former re-export of `piko-plugin-host`. New code should depend on that crate directly.
 ///
-/// It has the names of release 0.6.0 and gains no others, so that the host can add names for the node alone.
+/// This module has the names of release 0.6.0 and gains no others, so that `piko-plugin-host` can add items for the
+/// node without making them public here.
 pub mod plugin_host {
     #[doc(hidden)]
     pub use piko_plugin_host::Answer;
@@ -48,7 +49,7 @@ pub mod plugin_host {
     #[deprecated(note = "use `piko_plugin_host::ComponentInfo`")]
     pub type Found = piko_plugin_host::ComponentInfo;
 
-    // Released, and unused by the node.
+    // The node does not call these released methods, so the constants keep them from being removed as unused.
     #[allow(deprecated, reason = "it must keep compiling")]
     const _: fn(&Exchange, &str) -> bool = Exchange::skips_guard_of;
     const _: fn(&Chain, Option<&str>) -> Vec<String> = Chain::seeing;

@@ -1,10 +1,41 @@
 //! The gateway node: `piko server` as a library.
 //!
-//! A node has five ports: **proxy** for clients (`proxy`, Pingora's `ProxyHttp` lifecycle), **upstream** for agents
-//! (`upstream`), **admin** for operators and probes (`admin`), and **gossip** (`cluster`) and **peer** (`peer`) for
-//! other nodes. They all read one `snapshot` of the configuration, which `dynamic` extends by an `overlay`.
-//! `piko-policy` and `plugins` admit a request, and `route` selects its upstream: a local agent's tunnel, or the link to a
-//! node that has one. Traffic runs on the [`Workers`] threads. `node` assembles the components and stops them in order.
+//! A [`Node`] accepts tunnels from agents and forwards its clients' requests through them. It has five ports: **proxy**
+//! for clients, **upstream** for agents, **admin** for operators and probes, and **gossip** and **peer** for the other
+//! nodes of its cluster. Traffic runs on the [`Workers`] threads, which several nodes may share.
+//!
+//! # Running a node
+//!
+//! ```no_run
+//! use piko_gateway::config::Config;
+//! use piko_gateway::{Node, Workers};
+//! use piko_telemetry::traces::Traces;
+//!
+//! async fn serve(config: Config, stop: impl Future<Output = ()>) -> Result<(), Box<dyn std::error::Error>> {
+//!     let workers = Workers::start(std::thread::available_parallelism()?)?;
+//!     let node = Node::start(config, workers, Traces::default()).await?;
+//!     let joined = node.join().await;
+//!     if joined.is_ok() {
+//!         node.mark_ready().await;
+//!         stop.await;
+//!     }
+//!     node.shutdown().await;
+//!     joined?;
+//!     Ok(())
+//! }
+//! ```
+//!
+//! [`Node::reload`] applies a new [`config::Config`] to a running node. [`Simulator`] evaluates requests against the
+//! policies of a configuration without starting a node.
+//!
+//! # Reading the source
+//!
+//! - `node` assembles the components, reloads them, and stops them in order. Start there.
+//! - `proxy` (Pingora's `ProxyHttp` lifecycle), `upstream`, `admin`, `cluster` (gossip) and `peer` each serve one port.
+//! - `snapshot` is the compiled configuration that the ports read. `dynamic` extends it with an overlay of entries from
+//!   a URL or the store.
+//! - `piko-policy` and `plugins` admit a request. `route` then selects its upstream, which is a local agent's tunnel or
+//!   the link to a node that has one.
 
 mod admin;
 mod cluster;
