@@ -1,5 +1,5 @@
-//! The compiled configuration: one immutable value that every port reads, and that a reload swaps once. A request keeps
-//! the snapshot that it started with.
+//! The compiled configuration: one immutable value that every port reads, and that a reload replaces in one atomic
+//! swap. A request keeps the snapshot that it started with.
 
 use std::sync::Arc;
 
@@ -19,9 +19,10 @@ use crate::tenants::Tenants;
 /// A node's current snapshot.
 pub(crate) type Current = Arc<ArcSwap<Snapshot>>;
 
+/// The configuration file and the dynamic document, compiled into what requests need.
 #[derive(Clone)]
 pub(crate) struct Snapshot {
-    /// [`Overlay::config`], as loaded last. Only its reloadable keys are in effect.
+    /// The most recently loaded [`Overlay::config`]. Only its reloadable keys are in effect.
     pub(crate) config: Arc<Config>,
     pub(crate) overlay: Arc<Overlay>,
     pub(crate) guards: Guards,
@@ -34,7 +35,7 @@ pub(crate) struct Snapshot {
     pub(crate) trusted_proxies: TrustedProxies,
     /// The public addresses of listeners, for agents to display.
     pub(crate) addresses: Arc<Addresses>,
-    /// Logged when a listener's IP list depends on a `proxy.trusted_proxies` that is too wide.
+    /// The warning that is logged when a listener's IP list depends on a `proxy.trusted_proxies` that is too wide.
     pub(crate) trust_warning: Arc<ListenerTrustWarning>,
 }
 
@@ -44,16 +45,18 @@ pub(crate) struct Guards {
     pub(crate) clients: Arc<Guard>,
     pub(crate) agents: Arc<Guard>,
     pub(crate) operators: Arc<Guard>,
-    /// Set when the snapshot takes effect, since it depends on the previous one.
+    /// The tenants and their versions. They depend on the previous snapshot, so they are set when this one takes
+    /// effect.
     pub(crate) tenants: Arc<Tenants>,
-    /// It depends on the previous snapshot too.
+    /// The keys that the admin port has shared with another port. They carry over from the previous snapshot, so they
+    /// are also set when this one takes effect.
     pub(crate) former_keys: Arc<FormerKeys>,
-    /// The node's signal, for the tasks that watch key sets and CAs.
+    /// The node's recheck signal, for the tasks that watch key sets and CAs.
     pub(crate) rechecks: Arc<Rechecks>,
 }
 
 impl Guards {
-    /// The guard of the port that `holder` connects to.
+    /// Returns the guard of the port that `holder` connects to.
     pub(crate) fn of(&self, holder: Holder) -> &Arc<Guard> {
         match holder {
             Holder::Agent => &self.agents,
@@ -62,7 +65,7 @@ impl Guards {
         }
     }
 
-    /// The rights of a token that the admin port's guard has admitted.
+    /// Returns the rights of a token that the admin port's guard has admitted.
     pub(crate) fn admin_scope(&self, claims: &Claims) -> Result<AdminScope, NotAdmin> {
         self.former_keys.check(claims, &self.operators)?;
         AdminScope::granted(claims, &self.operators, &[&self.clients, &self.agents])
@@ -75,7 +78,7 @@ impl Guards {
         self.former_keys = Arc::new(keys);
     }
 
-    /// The keys that the admin port shares now or has shared.
+    /// Returns the keys that the admin port shares with another port, or has ever shared.
     pub(crate) fn shared_keys(&self) -> FormerKeys {
         let mut keys = FormerKeys::clone(&self.former_keys);
         keys.record(&self.operators, &[&self.clients, &self.agents]);
@@ -91,7 +94,7 @@ impl Guards {
     }
 }
 
-/// The part of the configuration that policies are compiled from.
+/// Returns the settings that policies are compiled from, for a configuration file without dynamic entries.
 pub(crate) fn policy_settings(config: &ProxyConfig) -> Settings<'_> {
     settings(config, Arc::new(ReservationTable::configured(config)))
 }
@@ -114,14 +117,13 @@ fn settings(config: &ProxyConfig, hosts: Arc<ReservationTable>) -> Settings<'_> 
     }
 }
 
-/// Like [`policy_settings`], with the dynamic entries.
+/// Returns the settings that policies are compiled from, for a configuration file and its dynamic entries.
 pub(crate) fn overlay_settings(overlay: &Overlay) -> Settings<'_> {
     let file = overlay.file();
     let base = settings(&overlay.config.proxy, overlay.hosts.clone());
+    let former_domains = overlay.document.iter().flat_map(|document| document.former_domains());
     Settings {
-        domains: base
-            .domains
-            .with_former(overlay.document.iter().flat_map(|document| document.former_domains())),
+        domains: base.domains.with_former(former_domains),
         endpoints: &file.proxy.endpoints,
         dynamic: &overlay.policies,
         required: &file.dynamic.required,

@@ -10,8 +10,7 @@ use super::shared_keys::SavedSharedKeys;
 use crate::cluster::trust::ClusterKey;
 use crate::config::Config;
 use crate::downstream::pages::Pages;
-use crate::dynamic::LocalCopy;
-use crate::dynamic::Overlay;
+use crate::dynamic::{LocalCopy, Overlay};
 use crate::events::PreparedWebhooks;
 use crate::metrics::Metrics;
 use crate::replicated::reservations::SavedClaims;
@@ -21,7 +20,7 @@ use crate::runtime::tls::NodeTls;
 use crate::snapshot::Guards;
 use crate::tenants::deletion::Deletions;
 
-/// What a node reads before it builds its components.
+/// The inputs that a node reads before it builds its components.
 pub(super) struct Loaded {
     pub(super) dynamic: Option<LocalCopy>,
     pub(super) overlay: Arc<Overlay>,
@@ -38,7 +37,9 @@ impl Loaded {
         let dynamic = LocalCopy::load(&config.dynamic, data_dir).map_err(StartError::Setting)?;
         let overlay = Arc::new(Overlay::at_start(config.clone()).map_err(setting)?);
         let revocations = Arc::new(Revocations::load(data_dir)?);
-        data_dir.map(SavedClaims::check).transpose()?;
+        if let Some(data_dir) = data_dir {
+            SavedClaims::check(data_dir)?;
+        }
         let guards = Guards::new(&overlay, &[], &revocations)?;
         let key = membership::key(config).await?;
         let tls = NodeTls::load(config)?;
@@ -48,11 +49,11 @@ impl Loaded {
     }
 }
 
-/// Loads what a node loads at startup, except policies, plugins and ACME, which have their own checks. It changes nothing,
-/// so the node may be running.
+/// Loads what a node loads at startup, except for policies, plugins and ACME, which have their own checks. Nothing is
+/// changed, so the node may be running.
 ///
 /// # Errors
-/// The first error that would keep the node from starting, or from accepting tokens.
+/// Returns the first error that would keep the node from starting, or from accepting tokens.
 pub async fn check_startup(config: &Config) -> Result<(), StartError> {
     let data_dir = config.data_dir().map(DataDir::inspect).transpose()?;
     let loaded = Loaded::new(&Arc::new(config.clone()), data_dir.as_ref()).await?;

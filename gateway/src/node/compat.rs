@@ -29,8 +29,8 @@ impl Node {
         let methods = self.admin.snapshot.load().overlay.file().plugin_methods();
         let counts = compiler.plugins.load(plugins, methods, When::Reload).await?;
         let running = self.admin.snapshot.load_full();
-        self.reloader
-            .switch(Snapshot { plugins: compiler.plugins.live(), ..Snapshot::clone(&running) }, &running);
+        let snapshot = Snapshot { plugins: compiler.plugins.live(), ..Snapshot::clone(&running) };
+        self.reloader.switch(snapshot, &running);
         Ok(counts)
     }
 }

@@ -17,7 +17,7 @@ use crate::replicated::reservations::Reservations;
 use crate::route::limiter::Limiter;
 use crate::snapshot::{Guards, Snapshot, overlay_settings};
 
-/// The parts of a node that outlive its snapshots.
+/// The components that snapshots are compiled with. They outlive every snapshot.
 pub(super) struct Compiler {
     pub(super) policies: Arc<PolicyLoader>,
     pub(super) plugins: Arc<Plugins>,
@@ -36,8 +36,11 @@ impl Compiler {
         Ok(snapshot)
     }
 
-    /// Reads the files of a validated configuration. On an error, nothing has changed. Otherwise the caller must publish
-    /// the snapshot, since `previous` no longer follows plugin files and agents' claims.
+    /// Reads the files of a validated configuration, and compiles the snapshot that replaces `previous`, if there is
+    /// one.
+    ///
+    /// After an error, nothing has changed. Otherwise the caller must publish the snapshot, since `previous` no longer
+    /// follows plugin files and agents' claims.
     pub(super) async fn compile(
         &self,
         overlay: Arc<Overlay>,
@@ -46,9 +49,8 @@ impl Compiler {
     ) -> Result<(Snapshot, ReloadCounts), StartError> {
         let config = &overlay.config;
         let proxy = &overlay.config.proxy;
-        let policies =
-            self.policies.load(overlay_settings(&overlay), previous.map(|previous| &*previous.policies));
-        let policies = Arc::new(policies.map_err(setting)?);
+        let previous_policies = previous.map(|previous| &*previous.policies);
+        let policies = self.policies.load(overlay_settings(&overlay), previous_policies).map_err(setting)?;
         let pages = Arc::new(Pages::load(proxy.error_pages.dir.as_deref())?);
         let trusted_proxies = TrustedProxies::parse(&proxy.trusted_proxies).map_err(setting)?;
         let when = if previous.is_some() { When::Reload } else { When::Start };
@@ -57,7 +59,7 @@ impl Compiler {
         log_warnings(&overlay.warnings(overlay.keys()));
         let snapshot = Snapshot {
             guards,
-            policies,
+            policies: Arc::new(policies),
             plugins: self.plugins.live(),
             reservations: self.reservations.live(),
             limiter: self.limiter(proxy, previous),
@@ -71,17 +73,20 @@ impl Compiler {
         Ok((snapshot, counts))
     }
 
-    /// Like [`Compiler::compile`], for an overlay on the running file. It reads no file.
+    /// Compiles the snapshot for a new dynamic document on top of the running configuration file. Unlike
+    /// [`Compiler::compile`], this reads no file and cannot fail.
     pub(super) fn update(&self, overlay: Arc<Overlay>, guards: Guards, running: &Snapshot) -> Snapshot {
         let proxy = &overlay.config.proxy;
         for entry in running.overlay.removed_in(&overlay) {
             self.policies.forget(entry);
         }
         self.reservations.reload(overlay.hosts.clone());
-        log_warnings(&match running.overlay.is_waiting() {
-            true => overlay.warnings(overlay.keys()),
-            false => overlay.warnings(overlay.changed_keys(&running.overlay)),
-        });
+        let warnings = if running.overlay.is_waiting() {
+            overlay.warnings(overlay.keys())
+        } else {
+            overlay.warnings(overlay.changed_keys(&running.overlay))
+        };
+        log_warnings(&warnings);
         Snapshot {
             guards,
             policies: Arc::new(self.policies.update(overlay_settings(&overlay), &running.policies)),
@@ -93,7 +98,8 @@ impl Compiler {
         }
     }
 
-    /// Requests in flight keep counting toward the concurrency limits, unless `proxy.limits` changed.
+    /// Returns the previous limiter unless `proxy.limits` has changed, so that requests in flight keep counting toward
+    /// the concurrency limits.
     fn limiter(&self, proxy: &ProxyConfig, previous: Option<&Snapshot>) -> Arc<Limiter> {
         match previous.filter(|previous| previous.config.proxy.limits == proxy.limits) {
             Some(previous) => previous.limiter.clone(),

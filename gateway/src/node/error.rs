@@ -72,7 +72,7 @@ impl From<DataDirError> for StartError {
 }
 
 impl StartError {
-    /// Whether the configuration is at fault, so that retrying cannot succeed.
+    /// Returns whether the configuration is at fault, so that retrying cannot succeed.
     pub fn is_config(&self) -> bool {
         match self {
             StartError::Bind { source, .. } => !is_transient(source),
@@ -90,7 +90,7 @@ impl StartError {
     }
 }
 
-/// A hint to append to a bind error.
+/// Returns a hint to append to a bind error, or an empty string.
 fn advice(error: &std::io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::PermissionDenied => {
@@ -100,6 +100,7 @@ fn advice(error: &std::io::Error) -> &'static str {
     }
 }
 
+/// Converts an invalid setting into an error whose message starts with the setting's key.
 pub(super) fn setting(invalid: piko_units::Invalid) -> StartError {
     StartError::Setting(format!("{}: {}", invalid.key, invalid.message))
 }

@@ -1,17 +1,19 @@
-//! The configuration that a reload puts into effect: the new file, with the keys that need a restart as they were at the
-//! start.
+//! The configuration that a reload puts into effect. It is the new file, except that the keys that need a restart keep
+//! the values that the node started with.
 
 use piko_units::ConfigSpec as _;
 
 use super::error::StartError;
 use crate::config::Config;
 
-/// Checks that no reloadable key depends on a change that waits for a restart. For example, `proxy.agent_host` would admit
-/// agents without the `proxy.tls.client_cas` that made it valid. Returns what will be in effect.
+/// Returns the configuration that will be in effect, after checking that no reloadable key depends on a change that
+/// waits for a restart. For example, `proxy.agent_host` would admit agents without the `proxy.tls.client_cas` that made
+/// it valid.
 pub(super) fn validate(started: &Config, next: &Config) -> Result<Config, StartError> {
     let config = merge(started, next);
     let Err(invalid) = config.validate() else { return Ok(config) };
-    // A program that embeds a node need not validate its configuration, and the restart is not at fault then.
+    // A program that embeds a node need not validate its configuration. If `next` is invalid by itself, the pending
+    // restart is not the cause.
     if next.validate().is_err() {
         return Ok(config);
     }
@@ -22,7 +24,8 @@ pub(super) fn validate(started: &Config, next: &Config) -> Result<Config, StartE
     )))
 }
 
-/// Restores the keys that need a restart, and that validation or the findings about exposure depend on.
+/// Returns `next` with the values of `started` for the keys that need a restart. It covers only the keys that
+/// validation or the warnings about exposure depend on.
 fn merge(started: &Config, next: &Config) -> Config {
     let mut config = next.clone();
     config.proxy.bind_addr = started.proxy.bind_addr.clone();
@@ -34,6 +37,7 @@ fn merge(started: &Config, next: &Config) -> Config {
     config.admin.tls = started.admin.tls.clone();
     config.cluster = started.cluster.clone();
     config.data_dir = started.data_dir.clone();
+
     // Certificates are reloadable, unless they turn TLS on or off, or need a data directory that the node lacks.
     let lacks_data_dir = config.proxy.acme.is_enabled() && config.data_dir().is_none();
     if config.proxy.has_tls() != started.proxy.has_tls() || lacks_data_dir {

@@ -23,12 +23,13 @@ pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartErro
     Ok(key.map(|key| key.accepting(accepted)))
 }
 
-/// Derives the key of the secret before its last change.
+/// Derives the key of `cluster.previous_secret`, which is the secret before its last change.
 pub(super) async fn previous_key(config: &Config) -> Result<Option<ClusterKey>, StartError> {
     let inline = config.cluster.previous_secret.as_ref().filter(|secret| !secret.is_empty());
     derive("cluster.previous_secret", inline, config.cluster.previous_secret_file.as_deref()).await
 }
 
+/// Derives a key from the secret in `file`, or else from `inline`. Errors name the configuration key `key`.
 async fn derive(
     key: &str,
     inline: Option<&Secret>,
@@ -51,42 +52,50 @@ pub(super) fn options(
     bound: &LocalAddrs,
     key: Option<ClusterKey>,
 ) -> Result<cluster::Options, InvalidNode> {
-    let c = &config.cluster;
-    let id = if c.node_id.is_empty() { cluster::node_id(&c.node_id_prefix)? } else { c.node_id.parse()? };
+    let settings = &config.cluster;
+    let id = if settings.node_id.is_empty() {
+        cluster::node_id(&settings.node_id_prefix)?
+    } else {
+        settings.node_id.parse()?
+    };
     let epoch = unix_millis();
     // The gossip address is the node's memberlist ID, so it must be an IP address.
-    let gossip: Option<SocketAddr> = advertised(&c.gossip.advertise_addr, bound.gossip).parse().ok();
-    // On a host with several networks, the address chosen for gossip is the one that other nodes can reach.
-    let advertise = |configured: &str, bound: SocketAddr| match gossip.map(|gossip| gossip.ip()) {
-        Some(ip)
-            if configured.is_empty() && bound.ip().is_unspecified() && (bound.is_ipv6() || ip.is_ipv4()) =>
-        {
-            SocketAddr::new(ip, bound.port()).to_string()
-        }
-        _ => advertised(configured, bound),
-    };
+    let gossip: Option<SocketAddr> = advertised(&settings.gossip.advertise_addr, bound.gossip).parse().ok();
     let identity = Identity {
         id,
         epoch,
         proxy_addr: advertised(&config.proxy.advertise_addr, bound.proxy),
         admin_addr: advertised(&config.admin.advertise_addr, bound.admin),
-        peer_addr: advertise(&c.peer.advertise_addr, bound.peer),
+        peer_addr: advertised_peer_addr(&settings.peer.advertise_addr, bound.peer, gossip),
     };
     Ok(cluster::Options {
         identity,
         bind: bound.gossip,
         advertise: gossip,
-        join: c.join.clone(),
-        join_balancer: Some(c.join_balancer.clone()).filter(|name| !name.is_empty()),
-        join_timeout: c.join_timeout.into(),
-        abort_if_join_fails: c.abort_if_join_fails,
+        join: settings.join.clone(),
+        join_balancer: Some(settings.join_balancer.clone()).filter(|name| !name.is_empty()),
+        join_timeout: settings.join_timeout.into(),
+        abort_if_join_fails: settings.abort_if_join_fails,
         key,
-        insecure: c.insecure,
-        max_nodes: c.max_nodes,
-        max_endpoints: c.max_endpoints_per_node,
-        gossip_interval: c.gossip.interval.into(),
-        max_packet_size: c.gossip.max_packet_size,
+        insecure: settings.insecure,
+        max_nodes: settings.max_nodes,
+        max_endpoints: settings.max_endpoints_per_node,
+        gossip_interval: settings.gossip.interval.into(),
+        max_packet_size: settings.gossip.max_packet_size,
     })
+}
+
+/// Returns the address to advertise for the peer port. It defaults to the IP address of `gossip`, because on a host
+/// with several networks, that is the one that other nodes can reach.
+fn advertised_peer_addr(configured: &str, bound: SocketAddr, gossip: Option<SocketAddr>) -> String {
+    if let Some(gossip) = gossip
+        && configured.is_empty()
+        && bound.ip().is_unspecified()
+        && (bound.is_ipv6() || gossip.is_ipv4())
+    {
+        return SocketAddr::new(gossip.ip(), bound.port()).to_string();
+    }
+    advertised(configured, bound)
 }
 
 #[cfg(test)]

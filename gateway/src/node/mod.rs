@@ -1,4 +1,10 @@
-//! Node assembly. This is the only module that knows every component.
+//! A node's assembly, startup, reload and shutdown. This is the only module that knows every component.
+//!
+//! - [`Node::start`] lists the phases of a start, which are in `startup`, `services` and `serving`, in that order. They
+//!   use `sockets`, `ports`, `membership` and `shared`. `check` finds a start's errors without starting a node.
+//! - `reloader` replaces the snapshot, for [`Node::reload`] and for the dynamic documents that `polling` loads. It
+//!   prepares a change with `in_effect`, `reload`, `trust_files` and `compile`.
+//! - `shutdown` stops the components in order.
 
 pub(crate) mod check;
 mod compat;
@@ -42,32 +48,41 @@ use reloader::Reloader;
 use services::{Services, dynamic_source};
 use shutdown::Parts;
 pub use sockets::LocalAddrs;
-use sockets::{PendingSocket, Sockets, TrafficSockets};
+use sockets::{Sockets, TrafficSockets};
 use startup::Startup;
 
-/// More than a healthy source takes for the dynamic document or a key set.
+/// How long a joining node waits for the dynamic document or a key set before it logs a warning. A healthy source
+/// responds sooner.
 const FIRST_LOAD_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time for rejoined nodes to become active.
+/// How long a joining node gives the nodes that it has rejoined to become active.
 const REJOIN_DELAY: Duration = Duration::from_secs(2);
 
-/// A running node. Dropping it aborts everything; use [`Node::shutdown`] to stop gracefully.
+/// A running node.
+///
+/// Call [`Node::start`], [`Node::join`] and [`Node::mark_ready`] in that order, and stop the node with
+/// [`Node::shutdown`].
 pub struct Node {
     id: NodeId,
     local: LocalAddrs,
-    delay: Duration,
-    grace: Duration,
+    shutdown_delay: Duration,
+    grace_period: Duration,
     cluster: Arc<Cluster>,
     reloader: Arc<Reloader>,
     admin: Arc<admin::State>,
     commands: Mutex<mpsc::Receiver<admin::AdminCommand>>,
-    /// `None` once they listen.
+    /// The sockets for clients and agents, until [`Node::listen`] hands them to their ports.
     sockets: parking_lot::Mutex<Option<TrafficSockets>>,
     parts: Parts,
 }
 
 impl Node {
-    /// Binds every port and starts gossip. The node is not ready yet: call [`Node::join`] next. On failure, no port
-    /// stays bound. Several nodes may share `workers`. Request spans are sent to `traces`.
+    /// Binds every port and starts gossip. The node is not ready yet: call [`Node::join`] next.
+    ///
+    /// Several nodes may share `workers`. Request spans are sent to `traces`.
+    ///
+    /// # Errors
+    /// Returns an error if the configuration or a file that it names is invalid, or if a port cannot be bound. No port
+    /// stays bound in those cases.
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
         // Configuration errors are found before any port is bound, and `check_startup` must find them too. Plugins
         // compile first as well, or clients would wait on a port that is not being served.
@@ -100,8 +115,8 @@ impl Node {
         let node = Node {
             id: cluster.table().local_id(),
             local: LocalAddrs { gossip: cluster.gossip_addr(), ..bound },
-            delay: config.shutdown_delay.into(),
-            grace: config.grace_period.into(),
+            shutdown_delay: config.shutdown_delay.into(),
+            grace_period: config.grace_period.into(),
             reloader,
             admin: state,
             commands: Mutex::new(commands),
@@ -129,14 +144,15 @@ impl Node {
         );
     }
 
-    /// Opens the ports for clients and agents. Idempotent.
+    /// Opens the ports for clients and agents. Later calls do nothing.
     fn listen(&self) -> Result<(), StartError> {
         let Some(TrafficSockets { proxy, upstream, redirect }) = self.sockets.lock().take() else {
             return Ok(());
         };
         let proxy = proxy.listen()?;
         let upstream = upstream.listen()?;
-        if let Some(listener) = redirect.map(PendingSocket::listen).transpose()? {
+        if let Some(redirect) = redirect {
+            let listener = redirect.listen()?;
             let addr = listener.local_addr()?;
             info!(redirect.addr = %addr, "redirecting to HTTPS");
             self.admin.proxy_certificates.listen(listener, &self.parts.background)?;
@@ -145,41 +161,40 @@ impl Node {
         Ok(self.parts.traffic.upstream.listen(upstream)?)
     }
 
-    /// Joins the cluster. If other nodes exist, waits for the first routing table and the revocations. A node with
-    /// `cluster.join` refuses clients and agents until this returns. On failure, shut the node down.
+    /// Joins the cluster, and returns the number of nodes that it has joined.
+    ///
+    /// If other nodes exist, this waits for the first routing table and the revocations. A node with `cluster.join`
+    /// refuses clients and agents until this returns.
+    ///
+    /// # Errors
+    /// Returns an error if the join fails or a port cannot be opened. Shut the node down in that case.
     pub async fn join(&self) -> Result<usize, StartError> {
         let joined = self.cluster.join().await?;
         if let Some(dynamic) = &self.admin.dynamic {
             dynamic.joined();
         }
-        // A node without them would accept revoked tokens, and a rolling restart would lose them.
-        while !self.admin.revocations.synchronize().await && self.cluster.must_wait(joined > 0).await? {
-            warn!("not ready: the other nodes respond only on the gossip port; check the peer port");
-            tokio::time::sleep(REJOIN_DELAY).await;
-        }
-        // A peer that appears only now may have more revocations.
-        let has_ready_peer = || async {
-            let is_ready = self.has_ready_peer().await;
-            self.admin.revocations.catch_up().await;
-            is_ready
-        };
-        self.cluster.confirm(has_ready_peer).await?;
+        self.wait_for_revocations(joined).await?;
         self.reloader.router.joined();
+
         tokio::join!(
             self.admin.reservations.catch_up(),
             self.admin.successions.catch_up(),
             self.admin.proxy_certificates.catch_up()
         );
         self.reloader.apply_successions().await;
-        if self.sockets.lock().is_some() {
+
+        let is_listening = self.sockets.lock().is_none();
+        if !is_listening {
             self.wait_for_configuration().await;
         }
+
         // Which keys the ports share is known only once their key sets have been fetched.
         let guards = self.admin.snapshot.load().guards.clone();
         self.reloader.shared_keys.save(&guards).await;
         if let Some(warning) = guards.former_key_warning() {
             warn!("{warning}");
         }
+
         if joined == 0 {
             self.reloader.router.startup.start();
         }
@@ -188,8 +203,24 @@ impl Node {
         Ok(joined)
     }
 
-    /// Waits for what every request needs. A node without keys serves the endpoints that need no token, unless another
-    /// node can serve all.
+    /// Copies the cluster's revocations, and then confirms the join, which has reached `joined` nodes. A node without
+    /// the revocations would accept revoked tokens, and a rolling restart would lose them.
+    async fn wait_for_revocations(&self, joined: usize) -> Result<(), StartError> {
+        while !self.admin.revocations.synchronize().await && self.cluster.must_wait(joined > 0).await? {
+            warn!("not ready: the other nodes respond only on the gossip port; check the peer port");
+            tokio::time::sleep(REJOIN_DELAY).await;
+        }
+        let has_ready_peer = || async {
+            let is_ready = self.has_ready_peer().await;
+            // A peer that has only just appeared may have more revocations.
+            self.admin.revocations.catch_up().await;
+            is_ready
+        };
+        Ok(self.cluster.confirm(has_ready_peer).await?)
+    }
+
+    /// Waits for the dynamic document, and for the key sets as long as another node is ready to serve instead. If no
+    /// other node is ready, this one goes on without the keys, and serves the endpoints that need no token.
     async fn wait_for_configuration(&self) {
         if let Some(dynamic) = &self.admin.dynamic
             && timeout(FIRST_LOAD_TIMEOUT, dynamic.loaded()).await.is_err()
@@ -213,9 +244,10 @@ impl Node {
         guards.agents.wait_for_keys().await;
     }
 
-    /// Marks the node ready once it has its dynamic document and the JWKS keys for clients and agents, if any. In a rolling
-    /// restart, this keeps the old nodes, which still have them, in service. After a reload, call it again to wait for the
-    /// new key sets instead.
+    /// Waits for the dynamic document and the JWKS keys for clients and agents, if any, and then marks the node ready.
+    ///
+    /// In a rolling restart, the wait keeps the old nodes in service, since they still have the keys. If the
+    /// configuration is reloaded during the wait, call this again to wait for the new key sets instead.
     pub async fn mark_ready(&self) {
         if let Some(dynamic) = &self.admin.dynamic {
             dynamic.loaded().await;
@@ -233,8 +265,10 @@ impl Node {
         }
     }
 
-    /// Atomically applies the reloadable keys of `config` (see [`crate::is_reloadable`]). In-flight requests and open
-    /// tunnels stay, unless their tenant, key or client CA is removed. Each guard that it weakens is logged as a warning.
+    /// Atomically applies the reloadable keys of `config` (see [`crate::is_reloadable`]).
+    ///
+    /// In-flight requests and open tunnels stay, unless their tenant, key or client CA is removed. Each guard that the
+    /// new configuration weakens is logged as a warning.
     ///
     /// # Errors
     /// Returns an error if a key, CA file, error page, policy or plugin is invalid. Nothing changes in that case.
@@ -249,22 +283,23 @@ impl Node {
         Ok(counts)
     }
 
-    /// Records the result of a reload for the metrics. It may have failed before [`Node::reload`], in reading the file.
+    /// Records the result of a reload in the metrics. This is separate from [`Node::reload`] because a reload can fail
+    /// earlier, while the caller reads the file.
     pub fn record_reload(&self, result: &admin::ReloadResult) {
         self.admin.metrics.node.reload_failed.set(result.is_err().into());
     }
 
-    /// Whether a changed key, given as a dotted path, has no effect yet after the last [`Node::reload`].
+    /// Returns whether a changed key, given as a dotted path, still has no effect after the last [`Node::reload`].
     pub fn needs_restart(&self, key: &str) -> bool {
         !reload::is_reloadable(key) || self.admin.proxy_certificates.needs_restart(key)
     }
 
-    /// This node's ID. Unless configured, it changes at every start.
+    /// Returns this node's ID, which changes at every start unless `cluster.node_id` is set.
     pub fn id(&self) -> &str {
         self.id.as_str()
     }
 
-    /// The bound addresses, with port 0 resolved to the actual port.
+    /// Returns the bound addresses, with port 0 resolved to the actual port.
     pub fn local(&self) -> &LocalAddrs {
         &self.local
     }
@@ -274,7 +309,7 @@ impl Node {
         let table = self.cluster.table();
         let mut changes = table.subscribe_changes();
         while table.upstreams(endpoint) == 0 {
-            // Only the changes of other nodes are announced.
+            // The table announces only the changes of other nodes, so local upstreams are polled.
             if let Ok(Err(_)) = tokio::time::timeout(Duration::from_millis(20), changes.changed()).await {
                 return;
             }
@@ -283,6 +318,6 @@ impl Node {
 
     /// Shuts down gracefully: drains agents, finishes in-flight requests, then leaves the cluster.
     pub async fn shutdown(self) {
-        shutdown::within(self.parts, self.delay, self.grace).await;
+        shutdown::within(self.parts, self.shutdown_delay, self.grace_period).await;
     }
 }

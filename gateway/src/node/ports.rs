@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use piko_net::fd_limit;
 use piko_net::fd_limit::Shares;
+use piko_net::tls::ServerTls;
 use piko_net::{Counts, LimiterConfig, Port, Rejections};
 use tracing::{info, warn};
 
@@ -46,55 +47,58 @@ impl Ports {
             Shares { proxy: max(proxy), upstream: max(upstream), admin: max(admin), peer: max(peer) };
         let shares = fd_limit::share(allowed, wanted);
         let clients = fd_limit::share_clients(allowed, wanted);
-        for (port, configured, effective) in [
-            ("proxy", wanted.proxy, shares.proxy),
-            ("upstream", wanted.upstream, shares.upstream),
-            ("admin", wanted.admin, shares.admin),
-            ("cluster.peer", wanted.peer, shares.peer),
-        ] {
-            if effective < configured {
-                warn!(
-                    configured,
-                    effective,
-                    descriptors = allowed,
-                    "{port}.connections.max exceeds the port's share of the file descriptor limit: lower it, or \
-                     raise the hard limit (ulimit -Hn, LimitNOFILE=)"
-                );
-            }
-        }
-        if fd_limit::is_low(allowed) {
-            warn!(
-                descriptors = allowed,
-                proxy = shares.proxy,
-                upstream = shares.upstream,
-                admin = shares.admin,
-                peer = shares.peer,
-                "low file descriptor limit restricts connections on each port: raise the hard limit \
-                 (ulimit -Hn, LimitNOFILE=)"
-            );
-        } else {
-            info!(
-                descriptors = allowed,
-                proxy = shares.proxy,
-                upstream = shares.upstream,
-                "connection limits"
-            );
-        }
-        // A TLS port cannot send a response before the handshake, so it just closes rejected connections.
-        let port = |counts: &Arc<Counts>, config: ConnectionsConfig, max, reserve, plaintext| {
+        log_shares(allowed, wanted, shares);
+
+        let port = |counts: &Arc<Counts>, config: ConnectionsConfig, max, reserve, rejections| {
             let limits = LimiterConfig { max, address_share: config.address_share, reserve };
-            Port::new(limits, counts.clone(), if plaintext { REJECTIONS } else { Rejections::default() })
+            Port::new(limits, counts.clone(), rejections)
         };
+        let proxy = port(&counts.proxy, proxy, shares.proxy, 0, rejections(tls.proxy.as_ref()));
         Ports {
-            proxy: ClientDescriptors::new(
-                port(&counts.proxy, proxy, shares.proxy, 0, tls.proxy.is_none()),
-                shares.proxy,
-                clients,
-            ),
-            upstream: port(&counts.upstream, upstream, shares.upstream, 0, tls.upstream.is_none()),
-            admin: port(&counts.admin, admin, shares.admin, PROBES, tls.admin.is_none()),
-            peer: port(&counts.peer, peer, shares.peer, 0, false),
+            proxy: ClientDescriptors::new(proxy, shares.proxy, clients),
+            upstream: port(&counts.upstream, upstream, shares.upstream, 0, rejections(tls.upstream.as_ref())),
+            admin: port(&counts.admin, admin, shares.admin, PROBES, rejections(tls.admin.as_ref())),
+            peer: port(&counts.peer, peer, shares.peer, 0, Rejections::default()),
         }
+    }
+}
+
+/// Returns an HTTP port's responses to rejected connections. A TLS port cannot send a response before the handshake, so
+/// it just closes them.
+fn rejections(tls: Option<&ServerTls>) -> Rejections {
+    if tls.is_some() { Rejections::default() } else { REJECTIONS }
+}
+
+/// Logs how the `allowed` file descriptors are divided, and warns about each port that gets fewer than it wants.
+fn log_shares(allowed: usize, wanted: Shares, shares: Shares) {
+    for (port, configured, effective) in [
+        ("proxy", wanted.proxy, shares.proxy),
+        ("upstream", wanted.upstream, shares.upstream),
+        ("admin", wanted.admin, shares.admin),
+        ("cluster.peer", wanted.peer, shares.peer),
+    ] {
+        if effective < configured {
+            warn!(
+                configured,
+                effective,
+                descriptors = allowed,
+                "{port}.connections.max exceeds the port's share of the file descriptor limit: lower it, or \
+                 raise the hard limit (ulimit -Hn, LimitNOFILE=)"
+            );
+        }
+    }
+    if fd_limit::is_low(allowed) {
+        warn!(
+            descriptors = allowed,
+            proxy = shares.proxy,
+            upstream = shares.upstream,
+            admin = shares.admin,
+            peer = shares.peer,
+            "low file descriptor limit restricts connections on each port: raise the hard limit \
+             (ulimit -Hn, LimitNOFILE=)"
+        );
+    } else {
+        info!(descriptors = allowed, proxy = shares.proxy, upstream = shares.upstream, "connection limits");
     }
 }
 

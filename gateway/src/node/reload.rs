@@ -1,4 +1,4 @@
-//! The keys that a reload applies, and the ports' guards across it.
+//! The list of reloadable keys, and the building and checking of the ports' guards for a start or a reload.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::tenants::Tenants;
 /// Timeout for the first fetch of a newly configured key set.
 const FIRST_FETCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The reloadable keys, including everything nested under them. The binary applies the last three.
+/// The reloadable keys, including everything nested under them. The `piko` binary applies the `log` and `traces` keys.
 pub(crate) const RELOADABLE: &[&str] = &[
     "admin.auth",
     "admin.open_probes",
@@ -63,7 +63,7 @@ pub(crate) const RELOADABLE: &[&str] = &[
     "traces.sample_ratio",
 ];
 
-/// Whether a configuration key, given as a dotted path, can be reloaded without a restart.
+/// Returns whether a configuration key, given as a dotted path, can be reloaded without a restart.
 pub fn is_reloadable(key: &str) -> bool {
     RELOADABLE
         .iter()
@@ -83,8 +83,9 @@ impl Guards {
         let config = &overlay.config;
         // A program that embeds a node may not have validated its configuration.
         config.validate_complete().map_err(setting)?;
+
         let mut known = known.to_vec();
-        let mut ready = |mut guard: Guard| {
+        let mut finish = |mut guard: Guard| {
             guard.reuse_key_sets(&mut known);
             guard.set_revocations(revocations.shared());
             Arc::new(guard)
@@ -93,17 +94,17 @@ impl Guards {
         let agents = Guard::for_agents(&config.upstream.auth, config.upstream.tenants())?;
         let dynamic = overlay.agent_tenants.iter().map(|(id, auth)| (id.clone(), auth));
         Ok(Guards {
-            clients: ready(Guard::for_clients(&config.proxy.auth, tenants)?),
-            agents: ready(agents.with_tenants(dynamic)?),
-            operators: ready(Guard::new(&config.admin.auth)?),
+            clients: finish(Guard::for_clients(&config.proxy.auth, tenants)?),
+            agents: finish(agents.with_tenants(dynamic)?),
+            operators: finish(Guard::new(&config.admin.auth)?),
             tenants: Arc::default(),
             former_keys: Arc::default(),
             rechecks: revocations.rechecks.clone(),
         })
     }
 
-    /// Checks that a reload does not disable authentication on a port, or for one of the `tenants` that remain. A truncated
-    /// file, for example on a full disk, could otherwise do so by accident.
+    /// Checks that a reload does not disable authentication on a port, or for one of the `tenants` that remain. A
+    /// truncated file, for example on a full disk, could otherwise do so by accident.
     pub(crate) fn check_auth_not_disabled(
         &self,
         before: &Guards,
@@ -128,7 +129,7 @@ impl Guards {
         }
     }
 
-    /// The distinct key sets of all ports.
+    /// Returns the key sets of all ports, without duplicates.
     pub(crate) fn key_sets(&self) -> Vec<Arc<Jwks>> {
         let guards = [&self.clients, &self.agents, &self.operators];
         let all = guards.into_iter().flat_map(|guard| guard.key_sets());
@@ -146,7 +147,7 @@ impl Guards {
         new
     }
 
-    /// Like [`Guards::refresh_new_keys`], and waits for their first fetch.
+    /// Starts refreshing the key sets that are not in `known`, and waits for their first fetch.
     ///
     /// # Errors
     /// Returns an error if a key set has no keys in time, because its port would reject every request.
@@ -235,7 +236,7 @@ mod tests {
         assert!(!opened(&clients, "{}"), "the tenant is deleted");
     }
 
-    /// Accepting it would make the port reject every request.
+    /// Accepting a key set without keys would make the port reject every request.
     #[tokio::test]
     async fn unreachable_key_set_is_rejected() {
         let mut config = Config::default();

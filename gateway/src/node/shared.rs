@@ -3,6 +3,9 @@
 use std::net::TcpListener;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use http::{Method, Response};
+use http_body_util::Full;
 use piko_net::Port;
 use piko_telemetry::traces::Traces;
 use piko_tunnel::Settings;
@@ -98,6 +101,7 @@ impl Shared {
         let table = self.routing.table.clone();
         let links = self.routing.links.clone();
         background.spawn(EndpointWatcher::new(table, links, self.events.clone()).run(stop()));
+
         let guards = &self.snapshot.load().guards;
         for (_, certificate) in tls.certificates() {
             background.spawn(certificate.watch(stop(), guards.rechecks.trigger()));
@@ -140,34 +144,9 @@ impl Shared {
         let query_handler: QueryHandler = Arc::new(move |method, path, query| {
             let state = state.clone();
             let handover = handover.clone();
-            Box::pin(async move {
-                let query = query.as_deref();
-                if let Some(response) = peer::detour::respond(&method, &path, query, &state.links).await {
-                    return response;
-                }
-                if let Some(response) = state.revocations.handle_peer_request(&method, &path, query).await {
-                    return response;
-                }
-                if let Some(response) =
-                    state.proxy_certificates.handle_peer_request(&method, &path, query).await
-                {
-                    return response;
-                }
-                let internal = peer::sync::respond(&method, &path, query, &state.table)
-                    .or_else(|| peer::goodbye::respond(&method, &path, query, &state.table))
-                    .or_else(|| replaced::handle_peer_request(&method, &path, query, &state.tunnels))
-                    .or_else(|| siblings::handle_peer_request(&method, &path, query, &state.registry))
-                    .or_else(|| {
-                        peer::refresh::respond(&method, &path, query, &state.snapshot.load().policies)
-                    })
-                    .or_else(|| handover.handle_peer_request(&method, &path, query))
-                    .or_else(|| state.reservations.handle_notification_or_pull(&method, &path, query))
-                    .or_else(|| state.successions.handle_notification_or_pull(&method, &path, query));
-                match internal {
-                    Some(response) => response,
-                    None => admin::handle_peer_request(&method, &path, query, &state).await,
-                }
-            })
+            Box::pin(
+                async move { handle_peer_query(&method, &path, query.as_deref(), &state, &handover).await },
+            )
         });
         PeerPort::start(listener, port, self.peer_parts(tunnels, query_handler), self.workers.clone())
     }
@@ -197,6 +176,7 @@ impl Shared {
         }
     }
 
+    /// Sets up the upstream port, which accepts agents once it is given a listener.
     pub(super) fn upstream(&self, port: Port, options: UpstreamOptions) -> UpstreamPort {
         let parts = UpstreamParts {
             router: self.routing.router.clone(),
@@ -211,6 +191,7 @@ impl Shared {
         UpstreamPort::start(port, options, parts)
     }
 
+    /// Sets up the proxy port, which accepts clients once it is given a listener.
     pub(super) fn proxy(
         &self,
         port: ClientDescriptors,
@@ -245,5 +226,36 @@ impl Shared {
             close_websockets: CancellationToken::new(),
             abort_requests: CancellationToken::new(),
         }
+    }
+}
+
+/// Offers another node's query to each component in turn. A query that none of them handles is for the admin API.
+async fn handle_peer_query(
+    method: &Method,
+    path: &str,
+    query: Option<&str>,
+    state: &Arc<admin::State>,
+    handover: &Handover,
+) -> Response<Full<Bytes>> {
+    if let Some(response) = peer::detour::respond(method, path, query, &state.links).await {
+        return response;
+    }
+    if let Some(response) = state.revocations.handle_peer_request(method, path, query).await {
+        return response;
+    }
+    if let Some(response) = state.proxy_certificates.handle_peer_request(method, path, query).await {
+        return response;
+    }
+    let internal = peer::sync::respond(method, path, query, &state.table)
+        .or_else(|| peer::goodbye::respond(method, path, query, &state.table))
+        .or_else(|| replaced::handle_peer_request(method, path, query, &state.tunnels))
+        .or_else(|| siblings::handle_peer_request(method, path, query, &state.registry))
+        .or_else(|| peer::refresh::respond(method, path, query, &state.snapshot.load().policies))
+        .or_else(|| handover.handle_peer_request(method, path, query))
+        .or_else(|| state.reservations.handle_notification_or_pull(method, path, query))
+        .or_else(|| state.successions.handle_notification_or_pull(method, path, query));
+    match internal {
+        Some(response) => response,
+        None => admin::handle_peer_request(method, path, query, state).await,
     }
 }

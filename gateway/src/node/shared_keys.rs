@@ -1,5 +1,5 @@
-//! The copy in `data_dir` of the keys that the admin port has shared with another port. Without it, a restart would turn
-//! that port's old tokens into admin tokens.
+//! The record in `data_dir` of the keys that the admin port has shared with another port. Without that record, a
+//! restart would turn the other port's old tokens into admin tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl SavedSharedKeys {
     pub(super) fn load(data_dir: Option<&DataDir>) -> Result<SavedSharedKeys, StartError> {
         match Persistent::load(data_dir, "shared_keys.json", FORMAT) {
             Ok(keys) => Ok(SavedSharedKeys(keys)),
-            // The usual advice would open the admin port, because nodes do not copy this file to each other.
+            // The usual advice to move the file away would open the admin port, because no other node has a copy.
             Err(DataDirError::Corrupt { path, line, column }) => Err(StartError::Setting(format!(
                 "data_dir: {} is corrupt at line {line}, column {column}; restore it, or give admin.auth a new key and \
                  then delete it",
@@ -38,29 +38,31 @@ impl SavedSharedKeys {
         self.0.value.lock().clone()
     }
 
-    /// Writes the keys of the guards, if they have changed.
+    /// Saves the keys that the admin port shares or has shared, if they have changed.
     pub(super) async fn save(&self, guards: &Guards) {
         *self.0.value.lock() = guards.shared_keys();
         self.0.save().await;
     }
 
-    /// Follows the key sets and the dynamic tenants, and saves once more when it is stopped.
+    /// Keeps the file up to date as key sets and dynamic tenants change. It saves once more after `stop` is canceled.
     pub(super) async fn run(self: Arc<Self>, snapshot: Current, stop: CancellationToken) {
-        // The node reports its first state when it has joined.
+        // `Node::join` logs the first warning, so this task logs only one that appears later.
         let mut has_warned = true;
         loop {
             let is_last = stop.is_cancelled();
             let guards = snapshot.load().guards.clone();
             self.save(&guards).await;
+
             let warning = guards.former_key_warning();
             if !has_warned && let Some(warning) = warning {
                 warn!("{warning}");
             }
             has_warned = warning.is_some();
+
             if is_last {
                 return;
             }
-            // A key set is refreshed for as long as a guard holds it.
+            // A key set is refreshed for as long as a guard holds it, so the guards must not be held during the sleep.
             drop(guards);
             stop.run_until_cancelled(sleep(CHECK_INTERVAL)).await;
         }

@@ -103,9 +103,11 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
         info!("shutting down: no other node; serving until open streams finish");
         proxy.wait_while_serving(remaining()).await;
     }
+
     info!("shutting down: draining agents");
     upstream.drain(remaining());
-    // The last node's agents stay. It waits only for the notice to reach them, and for clients to close their connections.
+    // The last node's agents have nowhere to move. That node waits only for the drain notice to reach them, and for
+    // clients to close their connections.
     let move_timeout = if is_last { IDLE_GRACE } else { AGENT_MOVE_TIMEOUT };
     let moved = timeout_at(deadline.min(Instant::now() + move_timeout), upstream.drained()).await.is_ok();
     if is_last && !moved {
@@ -117,7 +119,7 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
         let _ = timeout_at(deadline, upstream.stopped_serving()).await;
         peer.stop(remaining()).await;
     };
-    // The others may begin to shut down after this one.
+    // The other nodes may begin to shut down after this one, so it keeps checking whether it is the last.
     let stop_proxy = proxy.stop_when_idle(remaining(), async {
         while !is_alone().await {
             sleep(READINESS_INTERVAL).await;
@@ -127,13 +129,19 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
     if aborted > 0 {
         warn!(connections = aborted, "requests did not finish within the grace period");
     }
+
+    stop_plugins(&plugins).await;
+    // The upstream port stops after the others, because in-flight requests need its tunnels.
+    upstream.stop().await;
+    handover.run().await;
+}
+
+/// Lets the plugins finish the work that requests left behind, and unloads them.
+async fn stop_plugins(plugins: &Arc<Plugins>) {
     if tokio::time::timeout(PLUGIN_TIMEOUT, plugins.flush()).await.is_err() {
         warn!("plugins did not finish their on-complete calls and detached requests");
     }
     plugins.unload().await;
-    // For the detached requests of `on-unload`.
+    // The `on-unload` hooks may have started more detached requests.
     let _ = tokio::time::timeout(PLUGIN_TIMEOUT, plugins.flush()).await;
-    // Only now, because in-flight requests need the tunnels.
-    upstream.stop().await;
-    handover.run().await;
 }

@@ -1,5 +1,5 @@
-//! A node for `tests/tunnels`: the upstream port, the proxy lifecycle, routing and peer links, all on the current runtime
-//! and on streams in memory. It shuts down like a real node, but has no admin port and no memberlist.
+//! A simulated node for `tests/tunnels`. It runs the upstream port, the proxy lifecycle, routing and peer links on the
+//! current runtime, over in-memory streams. It shuts down like a real node, but has no admin port and no memberlist.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -48,11 +48,11 @@ use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tasks::Tasks;
-use crate::runtime::tls::Acceptor;
+use crate::runtime::tls::{Acceptor, NodeTls};
 use crate::runtime::workers::{self, Workers};
 use crate::upstream::{AgentHandoff, Tunnels, UpstreamOptions, replaced};
 
-/// The workers of each node. See [`workers::set_current`].
+/// The number of workers of each node. See [`workers::set_current`].
 pub const WORKERS: usize = 2;
 const LIMITS: LimiterConfig = LimiterConfig { max: 1000, address_share: 1.0, reserve: 0 };
 const CLIENT_SHARES: ClientShares = ClientShares { proxy: LIMITS.max, ports: 0, connections: 0 };
@@ -84,7 +84,7 @@ pub struct SimulatedNode {
     agents: AgentHandoff,
     proxy: WorkerProxy,
     proxy_port: Port,
-    /// `None` once the node shuts down.
+    /// The ports and their lifecycle, until [`SimulatedNode::shutdown`] takes them.
     traffic: Option<TrafficParts>,
     grace: Duration,
     background: Tasks,
@@ -98,69 +98,25 @@ impl SimulatedNode {
         mesh: Arc<Mesh>,
     ) -> Result<SimulatedNode, StartError> {
         let config = Arc::new(config);
-        let Loaded { overlay, revocations, guards, tls, webhooks, .. } = Loaded::new(&config, None).await?;
-        let metrics = Arc::new(Metrics::new(0));
-        let store = Arc::new(StoreHandle::new(&metrics.registry()));
-        let compiler = Compiler {
-            policies: Arc::new(PolicyLoader::new(rand::random(), store.clone(), &metrics.registry())),
-            plugins: Arc::new(Plugins::new(
-                Arc::new(ClusterDirectory::default()),
-                metrics.registry(),
-                None,
-                store,
-            )),
-            reservations: Reservations::new(&config.proxy),
-            metrics: metrics.clone(),
-        };
-        let addrs = LocalAddrs { proxy: addr, upstream: addr, admin: addr, gossip: addr, peer: addr };
-        let options = membership::options(&config, &addrs, None)?;
-        let table = Arc::new(Table::new(piko_cluster::Config {
-            identity: options.identity,
-            caps: Caps { nodes: options.max_nodes, endpoints: options.max_endpoints },
-            max_packet: options.max_packet_size.into(),
-        }));
-        let shared = Shared {
-            routing: Routing::new(&config, table.clone(), &metrics),
-            snapshot: Arc::new(ArcSwap::from_pointee(compiler.compile_first(overlay, guards).await?)),
-            link_auth: LinkAuth::new(Purpose::Peer, None, tls.between_nodes()?)?,
-            peer_cas: peer::PeerCas::new(&tls, revocations.rechecks.clone()),
-            settings: Settings::from(&config.tunnel),
-            workers: Workers::simulated(WORKERS),
-            traces: Traces::default(),
-            events: Events::new(table.local_id(), webhooks, Spool::new(None), &metrics.registry()),
-            plugins: compiler.plugins,
-            reservations: compiler.reservations,
-            metrics,
-        };
+        let (shared, revocations, tls) = build_shared(&config, addr).await?;
+        let table = shared.routing.table.clone();
         let tunnels = Arc::<Tunnels>::default();
         let peers = mesh.clone();
         let dial: peer::Dial =
             Box::new(move |to| std::future::ready(peers.connect(addr, &to).map_err(Into::into)).boxed());
-        let options = UpstreamOptions {
-            node_id: table.local_id(),
-            tunnel: shared.settings.clone(),
-            tls: Acceptor::new(None)?,
-            tunnels: tunnels.clone(),
-            dynamic: None,
-            revocations: revocations.clone(),
-            reservations: shared.reservations.clone(),
-            certificates: None,
-            rebalance: config.upstream.rebalance.clone(),
-            workers: shared.workers.clone(),
-            max_endpoints: config.cluster.max_endpoints_per_node,
-            per_tenant: config.cluster.max_endpoints_per_tenant(),
-            traces: false,
-            grace_period: config.grace_period.into(),
-        };
+        let options = upstream_options(&config, &shared, tunnels.clone(), revocations.clone())?;
+
         let limiter = Limiter::new(LIMITS, Arc::new(Counts::new("simulated")));
-        // A port needs a listener, to which nobody connects.
+        // The peer port needs a listener, although nobody connects to it.
         let listener = || TcpListener::bind("127.0.0.1:0");
         let port = || Port::with_limiter(limiter.clone(), Rejections::default());
         let lifecycle = Arc::new(Lifecycle::new());
+
         let query_handler = query_handler(table.clone(), tunnels.clone(), lifecycle.clone());
         let peer_parts = shared.peer_parts(tunnels.clone(), query_handler);
         let peer = PeerPort::start(listener()?, port(), peer_parts, shared.workers.clone())?;
         mesh.peer_ports.lock().insert(addr.to_string(), peer.clone());
+
         let upstream = shared.upstream(port(), options);
         let worker_parts = shared.worker_parts(revocations.clone(), lifecycle.watch());
         let proxy_parts = ProxyParts {
@@ -173,6 +129,7 @@ impl SimulatedNode {
         let proxy_port = port();
         let descriptors = ClientDescriptors::new(proxy_port.clone(), LIMITS.max, CLIENT_SHARES);
         let proxy = Proxy::start(descriptors, proxy_parts, &shared.workers)?;
+
         let handover = Handover {
             events: shared.events.clone(),
             table: table.clone(),
@@ -287,12 +244,13 @@ impl SimulatedNode {
             .count()
     }
 
-    /// The entries in the tables of tunnels and upstreams.
+    /// Returns the number of entries in the tables of tunnels and upstreams.
     pub fn entries(&self) -> usize {
         self.tunnels.entries() + self.routing.registry.counts().upstreams
     }
 
-    /// Returns what the node does after SIGTERM, while it goes on serving. [`SimulatedNode::kill`] is then its exit.
+    /// Returns the future that a node runs after SIGTERM, during which it goes on serving. Call [`SimulatedNode::kill`]
+    /// afterward to simulate the exit of the process.
     pub fn shutdown(&mut self) -> impl Future<Output = ()> + use<> {
         let traffic = self.traffic.take();
         let links = self.routing.links.clone();
@@ -318,6 +276,71 @@ impl SimulatedNode {
     }
 }
 
+/// Loads and compiles the configuration, and builds the state that the ports share.
+async fn build_shared(
+    config: &Arc<Config>,
+    addr: SocketAddr,
+) -> Result<(Shared, Arc<Revocations>, NodeTls), StartError> {
+    let Loaded { overlay, revocations, guards, tls, webhooks, .. } = Loaded::new(config, None).await?;
+    let metrics = Arc::new(Metrics::new(0));
+    let store = Arc::new(StoreHandle::new(&metrics.registry()));
+    let directory = Arc::new(ClusterDirectory::default());
+    let compiler = Compiler {
+        policies: Arc::new(PolicyLoader::new(rand::random(), store.clone(), &metrics.registry())),
+        plugins: Arc::new(Plugins::new(directory, metrics.registry(), None, store)),
+        reservations: Reservations::new(&config.proxy),
+        metrics: metrics.clone(),
+    };
+
+    let addrs = LocalAddrs { proxy: addr, upstream: addr, admin: addr, gossip: addr, peer: addr };
+    let options = membership::options(config, &addrs, None)?;
+    let table = Arc::new(Table::new(piko_cluster::Config {
+        identity: options.identity,
+        caps: Caps { nodes: options.max_nodes, endpoints: options.max_endpoints },
+        max_packet: options.max_packet_size.into(),
+    }));
+
+    let shared = Shared {
+        routing: Routing::new(config, table.clone(), &metrics),
+        snapshot: Arc::new(ArcSwap::from_pointee(compiler.compile_first(overlay, guards).await?)),
+        link_auth: LinkAuth::new(Purpose::Peer, None, tls.between_nodes()?)?,
+        peer_cas: peer::PeerCas::new(&tls, revocations.rechecks.clone()),
+        settings: Settings::from(&config.tunnel),
+        workers: Workers::simulated(WORKERS),
+        traces: Traces::default(),
+        events: Events::new(table.local_id(), webhooks, Spool::new(None), &metrics.registry()),
+        plugins: compiler.plugins,
+        reservations: compiler.reservations,
+        metrics,
+    };
+    Ok((shared, revocations, tls))
+}
+
+fn upstream_options(
+    config: &Config,
+    shared: &Shared,
+    tunnels: Arc<Tunnels>,
+    revocations: Arc<Revocations>,
+) -> io::Result<UpstreamOptions> {
+    Ok(UpstreamOptions {
+        node_id: shared.routing.table.local_id(),
+        tunnel: shared.settings.clone(),
+        tls: Acceptor::new(None)?,
+        tunnels,
+        dynamic: None,
+        revocations,
+        reservations: shared.reservations.clone(),
+        certificates: None,
+        rebalance: config.upstream.rebalance.clone(),
+        workers: shared.workers.clone(),
+        max_endpoints: config.cluster.max_endpoints_per_node,
+        per_tenant: config.cluster.max_endpoints_per_tenant(),
+        traces: false,
+        grace_period: config.grace_period.into(),
+    })
+}
+
+/// Handles the peer queries that tunnels depend on, and `/ready`. Any other query gets an empty 200 response.
 fn query_handler(table: Arc<Table>, tunnels: Arc<Tunnels>, lifecycle: Arc<Lifecycle>) -> QueryHandler {
     Arc::new(move |method, path, query| {
         let mut response = peer::sync::respond(&method, &path, query.as_deref(), &table)

@@ -30,7 +30,8 @@ pub(super) struct Sockets {
     pub(super) peer: TcpListener,
 }
 
-/// The sockets for clients and agents. They refuse connections, so that a balancer tries another node.
+/// The sockets for clients and agents. They are bound but do not listen yet, so they refuse connections and a load
+/// balancer tries another node.
 pub(super) struct TrafficSockets {
     pub(super) proxy: PendingSocket,
     pub(super) upstream: PendingSocket,
@@ -65,6 +66,7 @@ impl Sockets {
         let redirect = config.proxy.redirect_bind_addr.as_ref();
         let redirect =
             redirect.map(|addr| PendingSocket::bind("proxy.redirect_bind_addr", addr)).transpose()?;
+
         let gossip = &config.cluster.gossip_bind();
         // Gossip binds its own sockets later. Probe them here for a better error message.
         bind("cluster.gossip.bind_addr", gossip)?;

@@ -14,25 +14,25 @@ use crate::snapshot::Guards;
 
 /// How long a reload waits for a key server.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
-/// Key sets that one reload warns about. Each tenant may have its own.
+/// The maximum number of key sets that one reload warns about. Each tenant may have its own set.
 const MAX_WARNINGS: usize = 20;
 
-/// What has been read, and is not in effect yet.
+/// The CAs and key sets that have been read, but are not in effect yet.
 pub(super) struct TrustFiles<'a> {
     ports: &'a [(&'static str, ServerTls)],
     peer_roots: Option<&'a RootCas>,
     fetched: Vec<(Arc<Jwks>, FetchedKeys)>,
-    /// The key sets that their own task must fetch.
+    /// The key sets that this reload has not fetched. Their refresh tasks are told to fetch them.
     missing: Vec<Arc<Jwks>>,
     warnings: Vec<String>,
 }
 
 impl<'a> TrustFiles<'a> {
-    /// Reads the CAs of `ports`, those that verify other nodes, and the key sets of `guards`.
+    /// Reads the client CAs of `ports`, the CAs that verify other nodes, and the key sets of `guards`.
     ///
     /// # Errors
-    /// If a file is unusable, or a port's key server publishes no usable key. Any other failure of a server is only a
-    /// warning: an outage, or a tenant's server, must not block every reload.
+    /// Returns an error if a file is unusable, or if a port's key server publishes no usable key. Any other failure of
+    /// a server is only a warning, because neither an outage nor a tenant's server may block every reload.
     pub(super) async fn read(
         ports: &'a [(&'static str, ServerTls)],
         peer_roots: Option<&'a RootCas>,
@@ -45,6 +45,7 @@ impl<'a> TrustFiles<'a> {
         if let Some(roots) = peer_roots {
             roots.check().map_err(|error| unusable_cas("cluster.peer.tls.client.root_cas", &error))?;
         }
+
         // A set without keys admits nobody, so it has nothing to withdraw.
         let (in_use, missing): (Vec<_>, Vec<_>) =
             guards.key_sets().into_iter().partition(|set| set.check().is_ok());
@@ -59,8 +60,8 @@ impl<'a> TrustFiles<'a> {
         Ok(files)
     }
 
-    /// Puts them into effect, and returns a warning for each key set that keeps its previous keys. The caller starts the
-    /// recheck.
+    /// Puts the CAs and keys into effect, and returns a warning for each key set that keeps its previous keys. The
+    /// caller starts the recheck of open connections.
     pub(super) fn apply(self) -> Vec<String> {
         for (_, tls) in self.ports {
             tls.reload_client_cas();
@@ -77,6 +78,7 @@ impl<'a> TrustFiles<'a> {
         self.warnings
     }
 
+    /// Records a failed fetch as a warning, or returns an error if it must fail the reload.
     fn note_failure(
         &mut self,
         set: Arc<Jwks>,
@@ -85,7 +87,7 @@ impl<'a> TrustFiles<'a> {
     ) -> Result<(), StartError> {
         let problem = format!("auth.jwks: {}: {error}. Its previous keys stay valid", set.name());
         let is_emptied = matches!(error, FetchError::Invalid(KeySetError::NoUsableKey { .. }));
-        if set.is_file() || is_emptied && is_of_port(&set, guards) {
+        if set.is_file() || (is_emptied && is_used_by_port(&set, guards)) {
             return Err(StartError::Setting(format!(
                 "{problem} until the set has a usable key; to remove the last key, replace it with another"
             )));
@@ -109,8 +111,8 @@ async fn fetch(set: &Jwks) -> Result<FetchedKeys, FetchError> {
     timeout(FETCH_TIMEOUT, set.fetch()).await.map_err(timed_out)?
 }
 
-/// Whether a port uses the set, and not only a tenant.
-fn is_of_port(set: &Arc<Jwks>, guards: &Guards) -> bool {
+/// Returns whether a port uses the set, as opposed to only a tenant.
+fn is_used_by_port(set: &Arc<Jwks>, guards: &Guards) -> bool {
     let ports = [&guards.clients, &guards.agents, &guards.operators];
     ports.into_iter().filter_map(|guard| guard.shared_key_set()).any(|shared| Arc::ptr_eq(&shared, set))
 }
