@@ -13,10 +13,10 @@ use super::tasks::Tasks;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Reports the loss and the return of the address, in the log and in `lost`.
+/// Starts a task that reports the loss and the return of the address, in the log and in the gauge `lost`.
 pub(crate) fn watch(ip: IpAddr, lost: IntGauge, tasks: &Tasks) {
     let is_missing = move || UdpSocket::bind((ip, 0)).is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable);
-    // Behind NAT, the machine never has it.
+    // An address that is missing from the start is not watched, because a machine behind NAT never has it.
     if !ip.is_loopback() && !is_missing() {
         tasks.spawn_until_stopped(report(ip, lost, is_missing));
     }

@@ -1,7 +1,7 @@
 //! The data directory (`data_dir`): state that outlives the process.
 //!
-//! Each file is JSON of the form `{"format": 1, "data": …}`. It is replaced atomically, so a crash or a full disk leaves
-//! the previous contents. A file that this version cannot read is never replaced. All functions block.
+//! Each file is JSON of the form `{"format": 1, "data": …}`. It is replaced atomically, so a crash or a full disk
+//! leaves the previous contents. A file that this version cannot read is never replaced. All functions block.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -55,13 +55,15 @@ impl DataDir {
         DataDir::if_writable(path, &path.join("probe.tmp"))
     }
 
-    /// Checks that [`DataDir::open`] would succeed, without creating the directory: another user may run the node.
+    /// Checks that [`DataDir::open`] would succeed. It does not create the directory, because another user may run the
+    /// node.
     pub(crate) fn inspect(path: &Path) -> Result<DataDir, DataDirError> {
         let existing =
             path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
         DataDir::if_writable(path, &existing.join(format!("piko-probe-{:x}.tmp", rand::random::<u64>())))
     }
 
+    /// Returns the directory at `path`, after checking that the file `probe` can be created and removed.
     fn if_writable(path: &Path, probe: &Path) -> Result<DataDir, DataDirError> {
         let failed = |action, error| DataDirError::Io { action, path: path.to_owned(), error };
         match create_private(probe).map(drop).and_then(|()| fs::remove_file(probe)) {
@@ -89,7 +91,7 @@ impl DataDir {
         }
     }
 
-    /// All `.json` files of the directory.
+    /// Lists the `.json` files of the directory.
     pub(crate) fn files<T>(&self, format: u32) -> Result<Vec<DataFile<T>>, DataDirError> {
         let failed = |error| DataDirError::Io { action: "list", path: self.0.clone(), error };
         let entries = match fs::read_dir(&self.0) {
@@ -106,7 +108,8 @@ impl DataDir {
         Ok(files)
     }
 
-    /// Names a file. Increase `format` whenever an earlier version would misread a `T`.
+    /// Returns a handle to a file, which need not exist. Increase `format` whenever an earlier version would misread a
+    /// `T`.
     pub(crate) fn file<T>(&self, name: &str, format: u32) -> DataFile<T> {
         DataFile { path: self.0.join(name), format, contents: PhantomData }
     }
@@ -161,12 +164,13 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
         self.overwrite(data)
     }
 
-    /// Replaces the file durably. The caller has read it since the node started.
+    /// Replaces the file durably without reading it first. The caller must have read it since the node started.
     pub(crate) fn overwrite(&self, data: &T) -> Result<(), DataDirError> {
         self.overwrite_bare(&Envelope { format: self.format, data })
     }
 
-    /// Like [`DataFile::overwrite`] without the format, for a file that the node does not read back.
+    /// Replaces the file durably with `data` alone, without the format number. This is for files that the node does not
+    /// read back.
     pub(crate) fn overwrite_bare(&self, data: &impl Serialize) -> Result<(), DataDirError> {
         let temporary = self.path.with_extension("tmp");
         self.replace(&temporary, data).map_err(|error| {

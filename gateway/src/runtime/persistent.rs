@@ -1,4 +1,4 @@
-//! A value with a copy in `data_dir`.
+//! A value that is kept in memory and saved in `data_dir`.
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -8,14 +8,16 @@ use tracing::warn;
 
 use super::data_dir::{DataDir, DataDirError, DataFile};
 
+/// A value that survives restarts if the node has a `data_dir`. Change `value`, and then call [`Persistent::save`].
 pub(crate) struct Persistent<T> {
     pub(crate) value: Mutex<T>,
-    /// Held during a write.
+    /// The value that the file has. The lock is held during a write, so writes do not overlap.
     saved: tokio::sync::Mutex<T>,
     file: Option<DataFile<T>>,
 }
 
 impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned + Send + 'static> Persistent<T> {
+    /// Reads the file `name`. The value starts as the default if there is no such file or no `data_dir`.
     pub(crate) fn load(
         data_dir: Option<&DataDir>,
         name: &str,
@@ -26,13 +28,14 @@ impl<T: Clone + Default + PartialEq + Serialize + DeserializeOwned + Send + 'sta
         Ok(Persistent { value: saved.clone().into(), saved: saved.into(), file })
     }
 
-    /// Writes the value if it has changed. The next call retries a failure.
+    /// Writes the value if it has changed. A failure is logged, and the next call retries the write.
     pub(crate) async fn save(&self) {
         let mut saved = self.saved.lock().await;
         let Some(file) = self.file.clone() else { return };
         if *self.value.lock() == *saved {
             return;
         }
+
         let value = self.value.lock().clone();
         let write = spawn_blocking(move || file.overwrite(&value).map(|()| value).map_err(|e| e.to_string()));
         match write.await.unwrap_or_else(|e| Err(e.to_string())) {

@@ -7,14 +7,14 @@ use tokio::sync::watch;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Phase {
-    /// Has not joined the cluster yet, or has no keys to verify tokens.
+    /// The node has not joined the cluster yet, or has no keys to verify tokens.
     Starting,
-    /// Ready for clients and agents.
+    /// The node is ready for clients and agents.
     Serving,
-    /// Drained by an operator. Agents and clients are directed to other nodes, but requests that still arrive are
-    /// served.
+    /// An operator has drained the node. Agents and clients are directed to other nodes, but requests that still arrive
+    /// are served.
     Drained,
-    /// Shutting down. This phase is final.
+    /// The node is shutting down. This phase is final.
     Leaving,
 }
 
@@ -51,12 +51,14 @@ impl Lifecycle {
         self.transition(Phase::Starting, Phase::Serving, || {});
     }
 
-    /// Moves from `Serving` to `Drained` and runs `with` atomically. Returns the resulting phase.
+    /// Moves from `Serving` to `Drained`, and runs `with` atomically with that move. In any other phase it does
+    /// neither. Returns the resulting phase.
     pub(crate) fn drain(&self, with: impl FnOnce()) -> Phase {
         self.transition(Phase::Serving, Phase::Drained, with)
     }
 
-    /// Reverses [`Lifecycle::drain`].
+    /// Moves from `Drained` back to `Serving`, and runs `with` atomically with that move. In any other phase it does
+    /// neither. Returns the resulting phase.
     pub(crate) fn resume(&self, with: impl FnOnce()) -> Phase {
         self.transition(Phase::Drained, Phase::Serving, with)
     }
@@ -73,7 +75,7 @@ impl Lifecycle {
                 return false;
             }
             *phase = to;
-            // Runs under the lock, so a concurrent shutdown is ordered after it.
+            // The callback runs under the lock, so a concurrent shutdown is ordered after it.
             with();
             true
         });

@@ -10,23 +10,23 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-/// How long a count waits for a stalled worker. Less than a peer waits for the response.
+/// How long a count waits for a stalled worker. It is shorter than the time that a peer waits for the response.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A node's signal.
+/// A node's recheck signal. Each recheck is a new round, which connections subscribe to before it starts.
 #[derive(Default)]
 pub(crate) struct Rechecks {
     next: ArcSwap<watch::Sender<Round>>,
 }
 
-/// A recheck that has started. The default is none at all, which closes nothing.
+/// A recheck that has started. The default value stands for no recheck, and reports nothing as closed.
 #[derive(Default)]
 pub(crate) struct Recheck(Option<Arc<watch::Sender<Round>>>);
 
-/// A connection's part in the next recheck, which counts as finished once this is dropped.
+/// A connection's subscription to the next recheck. Dropping it signals that the connection has finished its check.
 pub(crate) struct Subscription(watch::Receiver<Round>);
 
-/// Who has opened a connection, which selects the port's keys.
+/// The kind of party that has opened a connection, which selects the port whose keys apply.
 #[derive(Clone, Copy)]
 pub(crate) enum Holder {
     Agent,
@@ -34,7 +34,7 @@ pub(crate) enum Holder {
     Operator,
 }
 
-/// What a recheck has closed.
+/// The number of tunnels and connections that a recheck has closed.
 #[derive(Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Closed {
     pub(crate) tunnels: usize,
@@ -49,7 +49,7 @@ struct Round {
 }
 
 impl Rechecks {
-    /// Has every connection check its credentials. Call it once the change is in effect.
+    /// Signals every connection to check its credentials. Call it once the change is in effect.
     pub(crate) fn start(&self) -> Recheck {
         let round = self.next.swap(Arc::default());
         round.send_modify(|round| round.is_started = true);
@@ -62,14 +62,15 @@ impl Rechecks {
         move || drop(rechecks.start())
     }
 
-    /// Subscribe before a check, or a change could fall between the two.
+    /// Subscribes to the next recheck. Call it before checking the credentials, or a change could fall between the
+    /// check and the subscription.
     pub(crate) fn subscribe(&self) -> Subscription {
         Subscription(self.next.load().subscribe())
     }
 }
 
 impl Recheck {
-    /// Waits until every connection has checked its credentials.
+    /// Waits until every connection has checked its credentials, or for [`COUNT_TIMEOUT`], and returns what has closed.
     pub(crate) async fn closed(&self) -> Closed {
         let Some(round) = &self.0 else { return Closed::default() };
         let _ = timeout(COUNT_TIMEOUT, round.closed()).await;
@@ -79,7 +80,7 @@ impl Recheck {
 
 impl Subscription {
     pub(crate) async fn started(&mut self) {
-        // Cannot fail: a round is marked before its sender is dropped.
+        // The wait cannot fail, because a round is marked as started before its sender is dropped.
         let _ = self.0.wait_for(|round| round.is_started).await;
     }
 

@@ -17,8 +17,9 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
+    /// Spawns a task that [`Tasks::stop`] waits for. The task must end by itself once the `stop` token is canceled.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        // Boxed, so that tokio's task machinery is compiled once for all of them.
+        // Tasks are boxed so that tokio's task machinery is compiled once for all of them.
         self.tasks.spawn(task.boxed());
     }
 
@@ -32,6 +33,7 @@ impl Tasks {
         self.spawn(keys.keep(self.stop.clone(), rechecks.trigger()));
     }
 
+    /// Cancels the `stop` token, and waits for every task to end.
     pub(crate) async fn stop(self) {
         self.stop.cancel();
         self.tasks.close();

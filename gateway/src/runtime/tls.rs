@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use piko_net::tls::{
-    ACME_TLS_ALPN, Batched, ClientTls, ClientTlsConfig, HANDSHAKE_TIMEOUT, LiveClientTls, RootCas,
-    ServerAcceptor, ServerTls, ServerTlsConfig, TlsError, VerifiedClient,
+    ACME_TLS_ALPN, Batched, ClientTls, HANDSHAKE_TIMEOUT, LiveClientTls, RootCas, ServerAcceptor, ServerTls,
+    ServerTlsConfig, TlsError, VerifiedClient,
 };
 use piko_net::{AcceptedConnection, Conn, ConnLimits, Io};
 use piko_tunnel::io::BoxIo;
@@ -18,7 +18,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ConnectionCommon};
 
-use crate::config::{Config, NodeTlsConfig};
+use crate::config::{Config, NodeTlsConfig, ProxyConfig};
 
 /// An invalid or unreadable TLS file.
 #[derive(Debug, thiserror::Error)]
@@ -35,9 +35,9 @@ pub(crate) struct NodeTls {
     pub(crate) upstream: Option<ServerTls>,
     pub(crate) admin: Option<ServerTls>,
     pub(crate) peer: Option<ServerTls>,
-    /// Client for other nodes' peer ports, if their certificates are verified.
+    /// The client for other nodes' peer ports, if their certificates are verified.
     pub(crate) to_peer: Option<Connector>,
-    /// The `root_cas` of that client, for the links that are already open.
+    /// The `root_cas` of `to_peer`, against which the links that are already open are checked again.
     pub(crate) peer_roots: Option<Arc<RootCas>>,
 }
 
@@ -49,51 +49,29 @@ pub(crate) struct LinkTls {
 }
 
 impl NodeTls {
-    /// Reads all TLS files. Called before any port opens.
+    /// Reads all TLS files. Call it before any port opens.
     pub(crate) fn load(config: &Config) -> Result<NodeTls, PortTlsError> {
-        let server =
-            |key, tls: &ServerTlsConfig| ServerTls::load(tls).map_err(|source| PortTlsError { key, source });
-        let client = |key, on: bool, tls: &ClientTlsConfig| {
-            let client = on.then(|| LiveClientTls::load(tls)).transpose();
-            let client = client.map_err(|source| PortTlsError { key, source })?;
-            Ok::<_, PortTlsError>(client.map(|tls| Connector(Arc::new(tls))))
-        };
-        let between = &config.cluster.peer.tls;
-        // The proxy certificate covers public names, not peer addresses. If links have only a secret configured, the
-        // secret alone authenticates nodes. The certificate is still presented, because earlier versions verify it.
-        let by_secret = config.cluster.has_secret() && *between == NodeTlsConfig::default();
-        let peer = match between.server() {
-            own if own.cert.is_some() => own,
-            // Nodes do not have the client certificates that the proxy port may require.
-            _ if by_secret => ServerTlsConfig { client_cas: None, ..config.proxy.tls.clone() },
-            // As in the original Piko, `proxy.tls` also covers traffic between nodes.
-            _ => config.proxy.tls.clone(),
-        };
-        // Loaded first, so that an error in a file shared with the peer port names the key that the user set.
-        let mut proxy = server("proxy.tls", &config.proxy.tls)?;
-        if config.proxy.has_tls() {
-            let more = &config.proxy.certificates;
-            let key = if more.is_empty() { "proxy.tls" } else { "proxy.certificates" };
-            let more = more.iter().map(|files| (files.cert.clone(), files.key.clone())).collect();
-            // Managed even without ACME, which a reload may enable.
-            proxy = ServerTls::load_all(&config.proxy.tls, more, true)
-                .map_err(|source| PortTlsError { key, source })?;
-        }
-        let peer = server("cluster.peer.tls", &peer)?;
-        let admin = server("admin.tls", &config.admin.tls)?;
-        let upstream = server("upstream.tls", &config.upstream.tls)?;
-        let key = "cluster.peer.tls.client";
-        let to_peer = client(key, peer.is_some() && !by_secret, &between.client)?;
+        // The proxy port is first, so that an error in a file shared with the peer port names the key that the user
+        // set.
+        let proxy = load_proxy(&config.proxy)?;
+        let peer = load_server("cluster.peer.tls", &peer_server_config(config))?;
+        let admin = load_server("admin.tls", &config.admin.tls)?;
+        let upstream = load_server("upstream.tls", &config.upstream.tls)?;
+
+        let mut to_peer = None;
         let mut peer_roots = None;
-        if to_peer.is_some()
-            && let Some(path) = &between.client.root_cas
-        {
-            peer_roots = Some(Arc::new(RootCas::load(path).map_err(|source| PortTlsError { key, source })?));
+        if peer.is_some() && !links_use_only_secret(config) {
+            let client = &config.cluster.peer.tls.client;
+            let failed = |source| PortTlsError { key: "cluster.peer.tls.client", source };
+            to_peer = Some(Connector(Arc::new(LiveClientTls::load(client).map_err(failed)?)));
+            if let Some(path) = &client.root_cas {
+                peer_roots = Some(Arc::new(RootCas::load(path).map_err(failed)?));
+            }
         }
         Ok(NodeTls { proxy, upstream, admin, peer, to_peer, peer_roots })
     }
 
-    /// TLS for links to and from other nodes.
+    /// Returns the TLS settings for links to and from other nodes.
     pub(crate) fn between_nodes(&self) -> io::Result<LinkTls> {
         let server = self.peer.as_ref().map(ServerTls::config).transpose().map_err(io::Error::other)?;
         Ok(LinkTls { server, client: self.to_peer.clone() })
@@ -111,7 +89,46 @@ impl NodeTls {
     }
 }
 
-/// The validity period of each certificate, in Unix seconds.
+fn load_server(key: &'static str, config: &ServerTlsConfig) -> Result<Option<ServerTls>, PortTlsError> {
+    ServerTls::load(config).map_err(|source| PortTlsError { key, source })
+}
+
+/// Loads `proxy.tls` together with `proxy.certificates`.
+fn load_proxy(config: &ProxyConfig) -> Result<Option<ServerTls>, PortTlsError> {
+    // `proxy.tls` is first loaded alone, so that its errors are not reported under `proxy.certificates`.
+    let default = load_server("proxy.tls", &config.tls)?;
+    if !config.has_tls() {
+        return Ok(default);
+    }
+    let key = if config.certificates.is_empty() { "proxy.tls" } else { "proxy.certificates" };
+    let more = config.certificates.iter().map(|files| (files.cert.clone(), files.key.clone())).collect();
+    // The port is managed even without ACME, because a reload may enable ACME.
+    let is_managed = true;
+    ServerTls::load_all(&config.tls, more, is_managed).map_err(|source| PortTlsError { key, source })
+}
+
+/// Returns whether the cluster secret alone authenticates nodes, which is the case if `cluster.peer.tls` is not set.
+/// The proxy certificate cannot do so then, because it covers public names and not peer addresses.
+fn links_use_only_secret(config: &Config) -> bool {
+    config.cluster.has_secret() && config.cluster.peer.tls == NodeTlsConfig::default()
+}
+
+/// Returns the TLS settings of the peer port.
+fn peer_server_config(config: &Config) -> ServerTlsConfig {
+    let own = config.cluster.peer.tls.server();
+    if own.cert.is_some() {
+        own
+    } else if links_use_only_secret(config) {
+        // The proxy certificate is still presented, because earlier versions verify it. Nodes do not have the client
+        // certificates that the proxy port may require.
+        ServerTlsConfig { client_cas: None, ..config.proxy.tls.clone() }
+    } else {
+        // As in the original Piko, `proxy.tls` also covers traffic between nodes.
+        config.proxy.tls.clone()
+    }
+}
+
+/// Returns the validity period of each certificate that parses, in Unix seconds.
 pub(crate) fn validity(certificates: &[CertificateDer<'_>]) -> Vec<Range<i64>> {
     let period = |der: &[u8]| {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
@@ -151,14 +168,16 @@ impl Acceptor {
             return None;
         }
         if self.0.as_ref().is_some_and(ServerAcceptor::verifies_clients) {
-            // The file may have changed during this handshake.
-            self.client(&conn).filter(VerifiedClient::is_trusted)?;
+            // The `client_cas` file may have changed during this handshake.
+            if !self.client(&conn)?.is_trusted() {
+                return None;
+            }
             conn.set_client_verified();
         }
         Some(conn)
     }
 
-    /// The client of a connection that was just opened. `None` without `client_cas`.
+    /// Returns the verified client of a connection that was just opened, or `None` if the port has no `client_cas`.
     pub(crate) fn client(&self, conn: &Conn) -> Option<VerifiedClient> {
         self.0.as_ref()?.client(conn.io())
     }
@@ -179,7 +198,7 @@ pub(crate) fn binding<Data>(connection: &ConnectionCommon<Data>) -> io::Result<B
 pub(crate) struct Connector(Arc<LiveClientTls>);
 
 impl Connector {
-    /// A connector for ports that use an ephemeral certificate (`crate::cluster::trust`).
+    /// Creates a connector for ports that use an ephemeral certificate (see `crate::cluster::trust`).
     pub(crate) fn ephemeral(config: Arc<ClientConfig>) -> Connector {
         Connector(Arc::new(ClientTls { config, server_name: None }.into()))
     }

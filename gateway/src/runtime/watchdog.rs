@@ -31,7 +31,7 @@ impl Heartbeat {
         &self.name
     }
 
-    /// The task to spawn on the monitored runtime. It runs until the runtime stops.
+    /// Returns the task to spawn on the monitored runtime. It runs until the runtime stops.
     pub async fn beat(self: Arc<Self>) {
         loop {
             self.last.store(self.now(), Relaxed);
@@ -39,7 +39,7 @@ impl Heartbeat {
         }
     }
 
-    /// Whether the last beat is older than `limit`.
+    /// Returns whether the last beat is older than `limit`.
     pub fn late(&self, limit: Duration) -> bool {
         let silent = self.now().saturating_sub(self.last());
         u128::from(silent) > limit.as_millis()
@@ -57,7 +57,7 @@ impl Heartbeat {
 /// Monitors the heartbeats of a node's threads.
 pub(crate) struct Watchdog {
     heartbeats: Vec<Arc<Heartbeat>>,
-    /// For each heartbeat, when the stall was detected.
+    /// For each heartbeat, the time at which its stall was detected, or `None` while it is not stalled.
     stuck: Mutex<Vec<Option<Instant>>>,
 }
 
@@ -84,30 +84,34 @@ impl Watchdog {
         let max_missed = (STALL_THRESHOLD.as_millis() / INTERVAL.as_millis()) as u32;
         loop {
             tokio::time::sleep(INTERVAL).await;
-            for (n, heart) in self.heartbeats.iter().enumerate() {
-                let (last, missed) = &mut seen[n];
-                let now = heart.last();
-                *missed = if now == *last { *missed + 1 } else { 0 };
-                *last = now;
-                self.update(n, *missed >= max_missed);
+            for (index, heartbeat) in self.heartbeats.iter().enumerate() {
+                let (last_beat, missed) = &mut seen[index];
+                let beat = heartbeat.last();
+                *missed = if beat == *last_beat { *missed + 1 } else { 0 };
+                *last_beat = beat;
+                if *missed >= max_missed {
+                    self.mark_stalled(index);
+                } else {
+                    self.mark_running(index);
+                }
             }
         }
     }
 
-    fn update(&self, n: usize, late: bool) {
-        let was = {
-            let mut stuck = self.stuck.lock();
-            let was = stuck[n];
-            stuck[n] = late.then(|| was.unwrap_or_else(Instant::now));
-            was
-        };
-        let name = self.heartbeats[n].name();
-        match (was, late) {
-            (None, true) => {
-                error!(thread = name, "thread stalled: a task is not yielding")
-            }
-            (Some(since), false) => info!(thread = name, after = ?since.elapsed(), "thread recovered"),
-            _ => {}
+    fn mark_stalled(&self, index: usize) {
+        let mut stuck = self.stuck.lock();
+        if stuck[index].is_some() {
+            return;
+        }
+        stuck[index] = Some(Instant::now());
+        drop(stuck);
+        error!(thread = self.heartbeats[index].name(), "thread stalled: a task is not yielding");
+    }
+
+    fn mark_running(&self, index: usize) {
+        let stalled_since = self.stuck.lock()[index].take();
+        if let Some(since) = stalled_since {
+            info!(thread = self.heartbeats[index].name(), after = ?since.elapsed(), "thread recovered");
         }
     }
 }

@@ -51,17 +51,18 @@ impl Workers {
             handles.push(handle);
             running.push(sender);
         }
-        let heart = |(n, handle): (usize, &Handle)| {
-            let heart = Heartbeat::new(format!("worker {n}"));
-            // Ends with its runtime.
-            handle.spawn(heart.clone().beat());
-            heart
-        };
-        let heartbeats = handles.iter().enumerate().map(heart).collect();
+
+        let mut heartbeats = Vec::new();
+        for (index, handle) in handles.iter().enumerate() {
+            let heartbeat = Heartbeat::new(format!("worker {index}"));
+            // The task needs no owner, because it ends with its runtime.
+            handle.spawn(heartbeat.clone().beat());
+            heartbeats.push(heartbeat);
+        }
         Ok(Arc::new(Workers { handles, _running: running, heartbeats, next: AtomicUsize::new(0) }))
     }
 
-    /// Workers that all run on the current runtime.
+    /// Creates workers that all run on the current runtime.
     #[cfg(feature = "simulation")]
     pub(crate) fn simulated(count: usize) -> Arc<Workers> {
         let (handles, heartbeats) = (0..count).map(|_| (Handle::current(), Heartbeat::new("worker"))).unzip();
@@ -89,12 +90,16 @@ impl Workers {
         self.heartbeats()
     }
 
-    /// The next worker in round-robin order. Stalled workers are skipped unless all are stalled.
+    /// Returns the next worker in round-robin order. Stalled workers are skipped unless all are stalled.
     pub(crate) fn next(&self) -> &Handle {
         let advance = || self.next.fetch_add(1, Relaxed) % self.handles.len();
-        let healthy =
-            (0..self.handles.len()).map(|_| advance()).find(|n| !self.heartbeats[*n].late(STALL_THRESHOLD));
-        &self.handles[healthy.unwrap_or_else(advance)]
+        for _ in 0..self.handles.len() {
+            let index = advance();
+            if !self.heartbeats[index].late(STALL_THRESHOLD) {
+                return &self.handles[index];
+            }
+        }
+        &self.handles[advance()]
     }
 }
 
@@ -105,7 +110,7 @@ fn start_one(index: usize) -> std::io::Result<(Handle, oneshot::Sender<()>)> {
     let (running, ended) = oneshot::channel();
     thread::Builder::new().name("worker".into()).spawn(move || {
         INDEX.set(Some(index));
-        // Resolves with an error when `Workers` is dropped, which is the signal to stop.
+        // The receiver resolves with an error when `Workers` is dropped, which is the signal to stop.
         let _ = runtime.block_on(ended);
     })?;
     Ok((handle, running))
