@@ -1,8 +1,8 @@
-//! The end of an open connection's access, on any port: its token is revoked, its tenant is deleted, or the key, CA or
-//! password that vouched for it is removed.
+//! The withdrawal of an open connection's access, on any port. Access ends when the connection's token is revoked, when
+//! its tenant is deleted, or when the key, CA or password that vouched for it is removed.
 //!
-//! A connection waits in [`Credentials::withdrawn`]. Whatever changes the revocations, the tenants, the keys or the CAs then
-//! calls [`Rechecks::start`](crate::runtime::recheck::Rechecks::start).
+//! A connection waits in [`Credentials::withdrawn`]. Code that changes the revocations, the tenants, the keys or the
+//! CAs then calls [`Rechecks::start`](crate::runtime::recheck::Rechecks::start).
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use crate::runtime::recheck::{Holder, Subscription};
 use crate::snapshot::{Current, Guards};
 use crate::tenants::TenantVersion;
 
-/// What a connection was admitted with.
+/// The credentials that a connection was admitted with.
 pub(crate) struct Credentials<'a> {
     holder: Holder,
     token: Option<AdmittedToken<'a>>,
     certificate: Option<&'a VerifiedClient>,
-    /// What the policies of its endpoints have verified.
+    /// The certificates and passwords that the policies of the connection's endpoints have verified.
     of_policies: &'a [Arc<FileCredential>],
-    /// Whether the connection is reported as closed.
+    /// Whether a recheck that closes the connection includes it in its count.
     is_counted: bool,
 }
 
@@ -31,11 +31,11 @@ pub(crate) struct Credentials<'a> {
 pub(crate) struct AdmittedToken<'a> {
     pub(crate) claims: &'a Claims,
     pub(crate) tenant: Option<&'a TenantId>,
-    /// As of the admission.
+    /// The tenant's version when the connection was admitted.
     pub(crate) tenant_version: TenantVersion,
 }
 
-/// Why a connection must close.
+/// The reason why a connection must close.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Withdrawal {
     Revoked,
@@ -43,7 +43,7 @@ pub(crate) enum Withdrawal {
     /// The token's key, issuer or audience is no longer accepted.
     KeyRemoved,
     ClientCaRemoved,
-    /// The CA or the user has left a file of `access.any_of`.
+    /// The CA or the user has been removed from a file that `access.any_of` names.
     RemovedFromPolicy,
 }
 
@@ -61,19 +61,21 @@ impl<'a> Credentials<'a> {
         Credentials { of_policies, ..self }
     }
 
-    /// Leaves the connection out of the count, because it carries a tunnel that counts itself.
+    /// Leaves the connection out of a recheck's count, because it carries a tunnel that counts itself.
     pub(crate) fn uncounted(self) -> Credentials<'a> {
         Credentials { is_counted: false, ..self }
     }
 
     /// Waits until the access is withdrawn. The caller must then close its connection.
     pub(crate) async fn withdrawn(&self, current: &Current, revocations: &Revocations) -> Withdrawal {
+        // This is the recheck that woke the connection. It waits for the result of the check until it is dropped.
         let mut started: Option<Subscription> = None;
         loop {
             let next = revocations.rechecks.subscribe();
             let mut withdrawal = self.check(current, revocations);
             if withdrawal == Some(Withdrawal::KeyRemoved) {
-                // The key may have moved to a new key set. Boxed, because every connection holds this future.
+                // The key may have moved to a new key set that has not been fetched yet. The wait is boxed to keep this
+                // future small, because every connection holds one.
                 Box::pin(self.wait_for_first_fetch(current)).await;
                 withdrawal = self.check(current, revocations);
             }
@@ -117,6 +119,7 @@ impl<'a> Credentials<'a> {
 }
 
 impl AdmittedToken<'_> {
+    /// Returns whether the keys in `guards` still vouch for the token.
     fn is_trusted(&self, guards: &Guards, holder: Holder) -> bool {
         // A reload may have given the admin port's key to another port, whose tokens then look the same.
         if matches!(holder, Holder::Operator) && guards.admin_scope(self.claims).is_err() {
@@ -126,7 +129,8 @@ impl AdmittedToken<'_> {
         if guard.trusts(self.claims, self.tenant) {
             return true;
         }
-        // The keys of an invalid entry are unknown. Its connections stay, or a typo would make its Go agents exit.
+        // The keys of a tenant whose entry is invalid are unknown. Its connections stay open, because otherwise a typo
+        // would make its Go agents exit.
         let is_invalid = self.tenant.is_some_and(|id| guards.tenants.has_unknown_keys(id, holder));
         is_invalid && (self.claims.has_own_key() || guard.trusts(self.claims, None))
     }

@@ -1,7 +1,7 @@
 //! The hosts and ports that listeners have claimed, which decide the listeners of an endpoint that a request may reach.
 //!
-//! A claimed host never leads to a listener that claimed only other hosts, and the same holds for ports. A listener that
-//! claims no host, or no port, is a replica of all the others.
+//! A claimed host never leads to a listener that claimed only other hosts, and the same holds for ports. A listener
+//! that claims no host, or no port, is a replica of all the others.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ impl ClaimSet {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct EndpointClaims {
     pub(crate) active: ClaimSet,
-    /// One of the listeners has hosts or a port, but not all of those in `active`.
+    /// Whether one of the listeners has claimed hosts or a port, but not all of those in `active`.
     pub(crate) is_mixed: bool,
 }
 
@@ -49,11 +49,11 @@ pub(crate) type RemoteClaims = HashMap<NodeId, Arc<NodeClaims>>;
 /// Which of another node's listeners may serve a claimed host or port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Coverage {
-    /// All of them may.
+    /// All of the node's listeners may serve the name.
     Full,
-    /// One of them has claimed it, and others may have claimed something else.
+    /// One of the listeners has claimed the name, and others may have claimed something else.
     Partial,
-    /// None has claimed it, so only one that claims nothing may.
+    /// No listener has claimed the name, so only a listener that claims nothing may serve it.
     Unclaimed,
 }
 
@@ -61,7 +61,8 @@ pub(crate) enum Coverage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClaimedName {
     pub(crate) resource: Resource,
-    /// All the endpoint's claims that match the host, the most specific first. It is empty if `resource` is the only one.
+    /// All of the endpoint's claims that match the host, the most specific first. The list is empty if `resource` is
+    /// the only match.
     pub(crate) matches: Vec<Resource>,
     pub(crate) remote: Arc<RemoteClaims>,
 }
@@ -71,6 +72,7 @@ impl ClaimedName {
         ClaimedName { resource, matches: Vec::new(), remote }
     }
 
+    /// Returns which of the listeners that `endpoint` has on `node` may serve this name.
     pub(crate) fn coverage(&self, node: &NodeId, endpoint: &EndpointKey) -> Coverage {
         let Some(claims) = self.remote.get(node).and_then(|claims| claims.get(endpoint)) else {
             return Coverage::Full;

@@ -1,11 +1,11 @@
-//! The rule that decides whether a tenant may have a name. Callers only word the result.
+//! The rules that decide whether a tenant may have a name. Callers only turn the result into a message.
 
 use piko_wire::{EndpointId, TenantId, endpoint_of_host};
 
 use super::owners::{Owner, Owners, Source};
 use super::resource::{PublicPort, parent_domains};
 
-/// What a tenant claims, for itself or for one of its endpoints.
+/// A name that a tenant claims, for itself or for one of its endpoints.
 #[derive(Clone, Copy)]
 pub(crate) enum Name<'a> {
     Domain(&'a str),
@@ -13,22 +13,25 @@ pub(crate) enum Name<'a> {
     Port(PublicPort, &'a EndpointId),
 }
 
-/// Why it cannot have that name.
+/// The reason why a tenant cannot have a name.
 #[derive(Clone, Copy)]
 pub(crate) enum Conflict<'a> {
+    /// The name is `proxy.agent_host`.
     AgentHost,
+    /// The name is a wildcard for a whole top-level domain.
     TopLevelDomain,
+    /// The name already has this owner.
     Taken(&'a Owner),
-    /// It is, or is under, a domain of this tenant.
+    /// The name is, or is under, this domain of this tenant.
     InDomain(&'a str, Option<&'a TenantId>),
-    /// It is under the wildcard of this domain.
+    /// The name is under the wildcard of this domain.
     UnderWildcard(&'a str, &'a Owner),
-    /// It is a wildcard or domain above this host of another tenant.
+    /// The name is a wildcard or a domain above this host of another tenant.
     Covers(&'a str, &'a Owner),
 }
 
 impl Conflict<'_> {
-    /// Whether it is with another tenant than this one.
+    /// Returns whether the conflict is with a tenant other than `tenant`.
     pub(crate) fn is_foreign_to(self, tenant: Option<&TenantId>) -> bool {
         match self {
             Conflict::AgentHost | Conflict::TopLevelDomain => false,
@@ -41,8 +44,8 @@ impl Conflict<'_> {
 }
 
 impl Owners {
-    /// What keeps `tenant` from claiming a name through `source`. Sources claim in their order of precedence, so an
-    /// agent's wildcard never stands in the way of an entry.
+    /// Returns what keeps `tenant` from claiming a name through `source`, if anything does. Sources claim in their
+    /// order of precedence, so an agent's wildcard never stands in the way of an entry.
     pub(crate) fn conflict<'a>(
         &'a self,
         name: Name<'a>,
@@ -65,6 +68,7 @@ impl Owners {
     }
 }
 
+/// A tenant that claims a name through one source. Each method checks for one kind of conflict.
 struct Claimant<'a, 't> {
     owners: &'a Owners,
     tenant: Option<&'t TenantId>,
@@ -76,13 +80,16 @@ impl<'a> Claimant<'a, '_> {
         owner.endpoint.tenant.as_ref() != self.tenant
     }
 
-    /// The agents of an endpoint share its names, and a tenant may move its own reservation to another endpoint.
+    /// Checks a claim to a name that already has an owner. The agents of an endpoint share its names, and a tenant may
+    /// move its own reservation to another endpoint.
     fn taken(&self, owner: &'a Owner, endpoint: &EndpointId) -> Option<Conflict<'a>> {
         let is_own = !self.is_foreign(owner) && (owner.endpoint.endpoint == *endpoint || owner.is_reserved);
         (self.source != Source::Agent || !is_own).then_some(Conflict::Taken(owner))
     }
 
-    /// Only the file takes a host out of another tenant's wildcard, and no source out of that of an earlier one.
+    /// Checks a host against the wildcard that covers it. Only the file may take a host out of another tenant's
+    /// wildcard. No source may take one out of the wildcard that a source of higher precedence gave to another
+    /// endpoint.
     fn wildcard_above(&self, host: &'a str, endpoint: &EndpointId) -> Option<Conflict<'a>> {
         if self.source == Source::File {
             return None;
@@ -92,12 +99,14 @@ impl<'a> Claimant<'a, '_> {
         (self.is_foreign(above) || has_precedence).then_some(Conflict::UnderWildcard(domain, above))
     }
 
+    /// Checks a host against the domain that contains it.
     fn domain_above(&self, host: &'a str, endpoint: &EndpointId) -> Option<Conflict<'a>> {
         let (domain, owner) = self.owners.domain(host)?;
         let is_allowed = match (owner, self.source) {
             (None, Source::File) => true,
-            // Names under `proxy.domains` select endpoints. The domain itself does only if it is under another. The
-            // exception is the endpoint that is named after the whole host, for which the token must name that host.
+            // Names under `proxy.domains` select endpoints, so agents cannot claim them. Such a domain itself selects
+            // an endpoint only if it is under another one. As an exception, the endpoint that is named after the whole
+            // host may claim it, since the agent's token must then name that host.
             (None, Source::Agent) => {
                 let outer = parent_domains(host).next().and_then(|parent| self.owners.domain(parent));
                 let is_namesake = endpoint.as_str() == endpoint_of_host(host);
@@ -108,8 +117,8 @@ impl<'a> Claimant<'a, '_> {
         (!is_allowed).then_some(Conflict::InDomain(domain, owner))
     }
 
-    /// An agent's wildcard would take over the host of another tenant's agent as soon as that is away. Configured hosts
-    /// stay, and win over it.
+    /// Checks an agent's wildcard against the hosts below it. The wildcard would take over the host of another tenant's
+    /// agent as soon as that agent is away. Configured hosts are no obstacle, because they stay and win over it.
     fn hosts_below(&self, host: &'a str) -> Option<Conflict<'a>> {
         if self.source != Source::Agent {
             return None;
@@ -128,16 +137,17 @@ impl<'a> Claimant<'a, '_> {
         Some(Conflict::Covers(host, owner))
     }
 
-    /// The file may nest domains as it likes. An entry's may be under `proxy.domains`, or under the operator's wildcard.
+    /// Checks a claim to a domain. The file may nest domains freely. The domain of a dynamic entry may be under
+    /// `proxy.domains` or under the operator's wildcard, but not under a name of another tenant.
     fn domain(&self, domain: &'a str) -> Option<Conflict<'a>> {
         let outer = self.owners.domain(domain);
         if self.source == Source::File {
-            return outer
-                .filter(|(outer, _)| *outer == domain)
-                .map(|(_, owner)| Conflict::InDomain(domain, owner));
+            let (outer, owner) = outer?;
+            return (outer == domain).then_some(Conflict::InDomain(domain, owner));
         }
-        if let Some((parent, above)) =
-            self.owners.wildcard(domain).filter(|(_, above)| self.is_foreign(above))
+
+        if let Some((parent, above)) = self.owners.wildcard(domain)
+            && self.is_foreign(above)
         {
             let is_operators = above.endpoint.tenant.is_none()
                 && (above.source == Source::File || outer == Some((parent, None)));
@@ -145,9 +155,14 @@ impl<'a> Claimant<'a, '_> {
                 return Some(Conflict::UnderWildcard(parent, above));
             }
         }
-        if let Some((outer, owner)) = outer.filter(|(_, owner)| owner.is_some() && *owner != self.tenant) {
+
+        if let Some((outer, owner)) = outer
+            && owner.is_some()
+            && owner != self.tenant
+        {
             return Some(Conflict::InDomain(outer, owner));
         }
+
         let same = self.owners.hosts.get(domain).map(|owner| (domain, owner));
         let mut hosts = same.into_iter().chain(self.owners.below(domain));
         let (host, owner) =
@@ -156,7 +171,8 @@ impl<'a> Claimant<'a, '_> {
     }
 }
 
-/// Includes the usual second levels of countries, such as `co.uk`. The whole Public Suffix List would go stale in a binary.
+/// Returns whether a domain is a top-level domain, or one of the usual second levels of a country, such as `co.uk`. The
+/// whole Public Suffix List is not used, because it would go stale in a binary.
 fn is_top_level(domain: &str) -> bool {
     const SECOND_LEVELS: &str = "ac co com edu gen go gob gouv gov govt gv ltd me mil ne net or org plc sch";
     domain

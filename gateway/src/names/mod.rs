@@ -1,5 +1,9 @@
 //! The ownership of domains, hosts and public ports. The file, the dynamic document and agents all claim them through
 //! [`Owners::conflict`].
+//!
+//! Start with `owners`, the table of who has which name. `conflict` decides whether a new claim fits into that table,
+//! and `resource` defines what can be claimed. `claims` selects the listeners that may serve a claimed name, and
+//! `patterns` keeps an agent's claim from bypassing an endpoint's settings.
 
 mod claims;
 mod conflict;

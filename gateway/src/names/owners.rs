@@ -26,22 +26,23 @@ pub(crate) struct Owner {
     pub(crate) endpoint: EndpointKey,
     pub(crate) source: Source,
     pub(crate) tls: Option<TlsMode>,
-    /// No listener holds it at present.
+    /// Whether the name is only reserved for the endpoint, because no listener holds it at present.
     pub(crate) is_reserved: bool,
 }
 
-/// The tenants of names that have just left the configuration. Each stands for the names below it too.
+/// The tenant of each name that has just left the configuration. An entry also covers the names below its own.
 pub(crate) type FormerOwners = HashMap<String, Option<TenantId>>;
 
+/// The table of all domains, hosts and public ports that have an owner.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Owners {
-    /// `proxy.domains`, which have no tenant, and the tenants' domains.
+    /// The tenant of each domain. The domains of `proxy.domains` have none.
     domains: Arc<HashMap<String, Option<TenantId>>>,
     pub(super) agent_host: Arc<str>,
     pub(super) hosts: HashMap<Arc<str>, Owner>,
     /// The wildcards of `hosts` without their `*.`, so that a lookup need not allocate.
     wildcards: HashMap<Arc<str>, Owner>,
-    /// The hosts of the file and of agents by their reversed bytes, which puts those of one domain side by side.
+    /// The hosts of the file and of agents, keyed by their reversed bytes so that the hosts of one domain are adjacent.
     by_suffix: BTreeMap<Arc<[u8]>, Arc<str>>,
     pub(super) ports: BTreeMap<PublicPort, Owner>,
     pub(crate) former: Arc<FormerOwners>,
@@ -54,7 +55,7 @@ impl Owner {
 }
 
 impl Owners {
-    /// Takes `proxy.domains` and `proxy.agent_host`.
+    /// Creates a table that has only `proxy.domains` and `proxy.agent_host`.
     pub(crate) fn new(domains: &[String], agent_host: &str) -> Owners {
         Owners {
             domains: Arc::new(domains.iter().map(|domain| (normal_domain(domain), None)).collect()),
@@ -67,6 +68,7 @@ impl Owners {
         Arc::make_mut(&mut self.domains).insert(normal_domain(domain), tenant);
     }
 
+    /// Gives a host or port to `owner`. The caller has checked for conflicts.
     pub(crate) fn assign(&mut self, resource: &Resource, owner: Owner) {
         match resource {
             Resource::Host(host) => {
@@ -92,8 +94,8 @@ impl Owners {
         self.hosts.get(&*host).or_else(|| self.wildcard(&host).map(|(_, owner)| owner))
     }
 
-    /// The name or wildcard that selects the owner of a host, followed by that endpoint's wider wildcards. The host may
-    /// have any spelling, as for [`Owners::host`].
+    /// Returns the owner of a host, the name or wildcard that selects that owner, and the same endpoint's wider
+    /// wildcards. The host may have any spelling, as for [`Owners::host`].
     pub(crate) fn matches(&self, host: &str) -> Option<(&Owner, Resource, Vec<Resource>)> {
         let host = normalize(host);
         let wildcard = |domain: &str| Resource::Host(format!("*.{domain}").into());
@@ -106,7 +108,7 @@ impl Owners {
         Some((owner, best, parent_domains(below).filter(is_own).map(wildcard).collect()))
     }
 
-    /// The wildcard that serves a host.
+    /// Returns the domain and the owner of the wildcard that serves a host.
     pub(crate) fn wildcard<'a>(&self, host: &'a str) -> Option<(&'a str, &Owner)> {
         self.wildcard_above(host).filter(|(domain, owner)| {
             owner.source != Source::Agent || !self.was_foreign(host, domain, owner.endpoint.tenant.as_ref())
@@ -118,14 +120,15 @@ impl Owners {
         self.wildcard_above(host).is_some() && self.wildcard(host).is_none()
     }
 
-    /// Whether another tenant has just held the host, or a name between it and `domain`.
+    /// Returns whether a tenant other than `tenant` has just held the host, or a name between the host and `domain`.
     pub(super) fn was_foreign(&self, host: &str, domain: &str, tenant: Option<&TenantId>) -> bool {
         let mut below = once(host).chain(parent_domains(host)).take_while(|name| *name != domain);
         !self.former.is_empty()
             && below.any(|name| self.former.get(name).is_some_and(|own| own.as_ref() != tenant))
     }
 
-    /// Wildcards do not reach into the node's or a tenant's domains from above.
+    /// Returns the closest wildcard above a host. A wildcard does not reach into the node's or a tenant's domains from
+    /// above.
     fn wildcard_above<'a>(&self, host: &'a str) -> Option<(&'a str, &Owner)> {
         if self.wildcards.is_empty() || *host == *self.agent_host || self.domains.contains_key(host) {
             return None;
@@ -135,14 +138,14 @@ impl Owners {
         Some((domain, self.wildcards.get(domain)?))
     }
 
-    /// The longest domain that is or contains the name, and its tenant.
+    /// Returns the longest domain that is or contains the name, and that domain's tenant.
     pub(crate) fn domain<'a>(&self, name: &'a str) -> Option<(&'a str, Option<&TenantId>)> {
         once(name)
             .chain(parent_domains(name))
             .find_map(|domain| Some((domain, self.domains.get(domain)?.as_ref())))
     }
 
-    /// The hosts of the file and of agents below a domain.
+    /// Returns the hosts of the file and of agents that are below a domain.
     pub(super) fn below(&self, domain: &str) -> impl Iterator<Item = (&str, &Owner)> + use<'_> {
         let suffix: Vec<u8> = domain.bytes().rev().chain(once(b'.')).collect();
         let from = self.by_suffix.range::<[u8], _>((Included(&suffix[..]), Unbounded));
@@ -150,7 +153,8 @@ impl Owners {
             .filter_map(|(_, host)| Some((&**host, self.hosts.get(host)?)))
     }
 
-    /// The endpoint that a host names by its labels before a domain, or before `other` if that domain is longer.
+    /// Returns the endpoint that a host names with its labels in front of a domain. `other` is a domain, with its
+    /// tenant, that may not be in the table yet. The longer of the two domains applies.
     pub(crate) fn named(&self, host: &str, other: Option<(&str, Option<&TenantId>)>) -> Option<String> {
         let (domain, tenant) =
             [self.domain(host), other].into_iter().flatten().max_by_key(|(domain, _)| domain.len())?;
@@ -158,14 +162,14 @@ impl Owners {
         Some(tenant.map_or_else(|| name.to_owned(), |id| format!("{}/{name}", id.as_str())))
     }
 
-    /// The labels of a host before one of this tenant's domains.
+    /// Returns the labels of a host in front of its domain, if that domain belongs to `tenant`.
     pub(crate) fn labels<'a>(&self, host: &'a str, tenant: Option<&TenantId>) -> Option<&'a str> {
         let (domain, _) =
             self.domain(host).filter(|(_, owner)| *owner == tenant && *host != *self.agent_host)?;
         host.strip_suffix(domain)?.strip_suffix('.')
     }
 
-    /// All hosts, in lowercase ASCII. Wildcards are `*.name`.
+    /// Returns all hosts, in lowercase ASCII. A wildcard has the form `*.name`.
     pub(crate) fn hosts(&self) -> impl Iterator<Item = (&str, &Owner)> {
         self.hosts.iter().map(|(host, owner)| (&**host, owner))
     }
@@ -186,7 +190,7 @@ impl Owners {
         }
     }
 
-    /// The hosts and domains that `next` lacks.
+    /// Returns the hosts and domains that `next` lacks, each with its tenant.
     pub(crate) fn removed_in(&self, next: &Owners) -> FormerOwners {
         let hosts = self.hosts().filter(|(host, _)| !next.hosts.contains_key(*host));
         let hosts = hosts.map(|(host, owner)| (normal_domain(host), owner.endpoint.tenant.clone()));
@@ -195,7 +199,7 @@ impl Owners {
     }
 }
 
-/// A host in lowercase, without its port and its trailing dot.
+/// Returns a host in lowercase, without its port and its trailing dot.
 fn normalize(host: &str) -> Cow<'_, str> {
     let host = host.split_once(':').map_or(host, |(name, _)| name);
     let host = host.strip_suffix('.').unwrap_or(host);

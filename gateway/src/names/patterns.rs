@@ -1,14 +1,14 @@
 //! The endpoint names and patterns that a configuration has settings for.
 //!
-//! A host under `proxy.domains` selects an endpoint, whose entries and plugins guard that host. An agent may take the host
-//! to another endpoint only if it would keep all of them.
+//! A host under `proxy.domains` selects an endpoint, whose entries and plugins guard that host. An agent may claim the
+//! host for another endpoint only if all of those entries and plugins apply to that endpoint too.
 
 use std::fmt;
 
 use piko_policy::PatternMap;
 use piko_units::fold_name;
 
-/// The patterns of one source, each with its number.
+/// The patterns of one source, each mapped to an index that identifies it.
 pub(crate) struct EndpointPatterns(PatternMap<usize>);
 
 impl EndpointPatterns {

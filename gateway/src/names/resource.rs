@@ -10,15 +10,15 @@ pub(crate) struct PublicPort {
     pub(crate) udp: bool,
 }
 
-/// What an endpoint can claim.
+/// A host or public port that an endpoint can claim.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) enum Resource {
-    /// Lowercase ASCII. A wildcard is `*.name`.
+    /// A host in lowercase ASCII. A wildcard has the form `*.name`.
     Host(Arc<str>),
     Port(PublicPort),
 }
 
-/// A listener's claims of one kind say nothing about the requests that arrive by another.
+/// The kind of a resource. A listener's claims of one kind do not restrict the requests that arrive by another kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum ResourceKind {
     Host,
@@ -35,7 +35,7 @@ impl Resource {
         }
     }
 
-    /// The form between nodes: `host:NAME`, `tcp:PORT` or `udp:PORT`.
+    /// Returns the form that nodes exchange: `host:NAME`, `tcp:PORT` or `udp:PORT`.
     pub(crate) fn encode(&self) -> String {
         match self {
             Resource::Host(host) => format!("host:{host}"),
@@ -44,7 +44,7 @@ impl Resource {
         }
     }
 
-    /// The inverse of [`Resource::encode`].
+    /// Parses the result of [`Resource::encode`].
     pub(crate) fn decode(text: &str) -> Option<Resource> {
         match text.split_once(':')? {
             ("host", host) => Some(Resource::Host(host.into())),
@@ -66,7 +66,7 @@ impl fmt::Display for Resource {
     }
 }
 
-/// The domains above a name, longest first: `b.c` and `c` for both `a.b.c` and `*.b.c`.
+/// Returns the domains above a name, longest first: `b.c` and `c` for both `a.b.c` and `*.b.c`.
 pub(crate) fn parent_domains(host: &str) -> impl Iterator<Item = &str> {
     host.match_indices('.').map(move |(dot, _)| &host[dot + 1..])
 }

@@ -1,4 +1,5 @@
-//! The revocations and records that deleted tenants leave. Every node derives them from its own snapshots.
+//! The revocations and succession records that deleted tenants leave behind. Every node derives them from its own
+//! snapshots.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use tracing::{info, warn};
 
 use super::{Tenants, key_material};
 use crate::config::Config;
-use crate::dynamic::Overlay;
+use crate::dynamic::{Document, Overlay};
 use crate::replicated::revocation::{Revocations, Storage, unix_time};
 use crate::replicated::successions::Successions;
 use crate::runtime::data_dir::{DataDir, DataDirError};
@@ -18,12 +19,12 @@ use crate::runtime::persistent::Persistent;
 
 const FORMAT: u32 = 1;
 
-/// The tenants of a file, each with a hash of the keys of its agents if it has its own.
+/// The tenants of a configuration file, each with a hash of its agents' keys if it has its own.
 type Configured = BTreeMap<TenantId, Option<String>>;
 
 pub(crate) struct Deletions {
     revocations: Arc<Revocations>,
-    /// The tenants of the last configuration file, which has no tombstones.
+    /// The tenants of the last configuration file. A file has no tombstones, so only this copy shows a removal.
     configured: Persistent<Configured>,
     pub(crate) successions: Arc<Successions>,
 }
@@ -40,8 +41,8 @@ impl Deletions {
         })
     }
 
-    /// The tenants that had other keys in the last run, and so may belong to someone else. Call it before
-    /// [`Deletions::record`].
+    /// Returns the tenants whose agents had different keys in the last run, so that the ID may have a new owner. Call
+    /// it before [`Deletions::record`], which forgets the last run.
     pub(crate) fn with_other_keys(&self, file: &Config) -> Vec<TenantId> {
         let now = configured(file);
         let before = self.configured.value.lock();
@@ -50,21 +51,34 @@ impl Deletions {
         changed.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Revokes the earlier tokens of the tenants that are gone. Call it before the snapshot takes
-    /// effect, since their guards go with it. The caller starts the recheck.
+    /// Revokes the earlier tokens of the tenants that are gone, and updates the successions. Call it before the
+    /// snapshot takes effect, since the guards of those tenants disappear with that snapshot. The caller starts the
+    /// recheck.
     pub(crate) fn record(&self, tenants: &Tenants, overlay: &Overlay) {
-        // A tenant may have moved from the file to the document.
+        // Until the document is loaded, a tenant that has left the file may only have moved there.
         let Some(document) = &overlay.document else { return };
-        let file = overlay.file();
+        self.revoke_deleted(tenants, overlay.file(), document);
+
+        let known = self.revocations.current();
+        let entries = tenants.by_id.iter().map(|(id, tenant)| (id, tenant.fingerprint, tenant.revision));
+        self.successions.update(entries, |id, revision| tenants.has_lost(id, revision, &known));
+    }
+
+    /// Adds a revocation for each tenant that has left the file or the document, and remembers the file's tenants.
+    fn revoke_deleted(&self, tenants: &Tenants, file: &Config, document: &Document) {
         let known = self.revocations.current();
         let has_shared_key = file.proxy.auth.is_enabled() || file.upstream.auth.is_enabled();
         let removal = |id: TenantId, at: u64| has_shared_key.then(|| Revocation::of_removal(id, at));
         let is_gone = |id: &TenantId| !tenants.contains(id);
 
         let tombstones = document.deleted_tenants().filter(|(id, _)| is_gone(id));
-        let left_document = tombstones.filter_map(|(id, revision)| match file.dynamic.store {
-            true => Some(Revocation::of_deletion(id, revision)),
-            false => removal(id, revision / 1000),
+        let left_document = tombstones.filter_map(|(id, revision)| {
+            if file.dynamic.store {
+                Some(Revocation::of_deletion(id, revision))
+            } else {
+                // A revision is in Unix milliseconds, and a removal is in seconds.
+                removal(id, revision / 1000)
+            }
         });
         let before = std::mem::replace(&mut *self.configured.value.lock(), configured(file));
         let left_file =
@@ -72,7 +86,7 @@ impl Deletions {
 
         let is_new =
             |entry: &Revocation| known.get(entry).is_none_or(|known| known.revoked_at < entry.revoked_at);
-        // A removal within the second of an undone one must still take effect.
+        // A removal must take effect even if an earlier one was undone within the same second.
         let left_file = left_file.map(|entry| Revocation {
             blocked_at: known.get(&entry).and_then(|known| known.lifted_at),
             ..entry
@@ -84,24 +98,24 @@ impl Deletions {
         if !entries.is_empty() {
             self.revocations.add(entries);
         }
-        let known = self.revocations.current();
-        let entries = tenants.by_id.iter().map(|(id, tenant)| (id, tenant.fingerprint, tenant.revision));
-        self.successions.update(entries, |id, revision| tenants.has_lost(id, revision, &known));
     }
 
-    /// A tenant may have been missing only by mistake.
+    /// Warns about each removed tenant that is back while its earlier tokens are still refused. It may have been
+    /// missing only by mistake.
     pub(crate) fn warn_of_returned(&self, tenants: &Tenants, previous: &Tenants) {
         let known = self.revocations.current();
         let added = tenants.by_id.keys().filter(|id| !previous.by_id.contains_key(*id));
-        for tenant in added.filter(|id| {
-            known.get(&Revocation::of_removal((*id).clone(), 0)).is_some_and(|entry| !entry.is_undone())
-        }) {
-            warn!(%tenant, "a removed tenant is back, but its earlier tokens of the shared key stay refused; if it is the \
-                 same tenant, run `piko token revoke --tenant {tenant} --lift`");
+        for tenant in added {
+            let removal = Revocation::of_removal(tenant.clone(), 0);
+            if known.get(&removal).is_some_and(|entry| !entry.is_undone()) {
+                warn!(%tenant, "a removed tenant is back, but its earlier tokens of the shared key stay refused; \
+                     if it is the same tenant, run `piko token revoke --tenant {tenant} --lift`");
+            }
         }
     }
 
-    /// Writes the revocations, and only then forgets the tenants that they are for.
+    /// Saves the revocations, and only then the tenants and the successions. In the other order, a crash could forget a
+    /// deleted tenant before its revocation is on disk.
     pub(crate) async fn save(&self) {
         if let Storage::Disk = self.revocations.save().await {
             tokio::join!(self.configured.save(), self.successions.save());
@@ -110,9 +124,7 @@ impl Deletions {
 }
 
 fn configured(file: &Config) -> Configured {
-    let with_keys = file
-        .upstream
-        .tenants()
-        .map(|(id, auth)| (id, Some(hex::encode(&Sha256::digest(key_material(auth).to_string())[..16]))));
+    let hash = |auth| hex::encode(&Sha256::digest(key_material(auth).to_string())[..16]);
+    let with_keys = file.upstream.tenants().map(|(id, auth)| (id, Some(hash(auth))));
     file.proxy.tenants().map(|(id, _)| (id, None)).chain(with_keys).collect()
 }
