@@ -25,23 +25,27 @@ pub(super) enum Source {
     Store(StoreSource),
 }
 
+/// A node's copy of the document, together with the source that it follows.
 pub(crate) struct LocalCopy {
     pub(super) source: Source,
-    /// `None` until it has been read from the source or the file.
+    /// The document, or `None` until it has been read from the source or the file.
     pub(super) document: Option<Arc<Document>>,
-    /// Nothing suggests that a later document exists, so requests may be served with this one.
+    /// Whether requests may be served with this document, because nothing suggests that a later one exists.
     pub(super) is_current: bool,
-    /// The last read of the store has failed.
+    /// Whether the last read of the store has failed.
     pub(super) is_stale: bool,
-    /// The revocations from before the last good read of the store, which the document therefore reflects.
+    /// The revocations that were known before the last successful read of the store. The document already reflects
+    /// them.
     reflected: Arc<RevocationList>,
     file: Option<DataFile<Saved>>,
+    /// The document that the file is known to have.
     saved: Option<Arc<Document>>,
     /// The file's modification time after this process last wrote it.
     written_at: Option<SystemTime>,
     discarded: Discarded,
 }
 
+/// The contents of the file in `data_dir`.
 #[derive(Clone, Serialize, Deserialize)]
 struct Saved {
     from_store: bool,
@@ -51,7 +55,8 @@ struct Saved {
 }
 
 impl LocalCopy {
-    /// Reads the saved copy. Returns `None` if there is no source. The message of an error starts with its key.
+    /// Reads the saved copy. Returns `None` if no source is configured. An error message starts with its configuration
+    /// key.
     pub(crate) fn load(
         config: &DynamicConfig,
         data_dir: Option<&DataDir>,
@@ -62,14 +67,14 @@ impl LocalCopy {
         let file = data_dir.map(|dir| dir.file::<Saved>(FILE, FORMAT));
         let saved = file.as_ref().map(DataFile::read).transpose().map_err(|e| e.to_string())?.flatten();
         let is_foreign = saved.as_ref().is_some_and(|saved| saved.from_store != config.store);
-        let source = match config.store {
-            true => {
-                Source::Store(StoreSource::new(is_foreign, saved.as_ref().and_then(|saved| saved.id.clone())))
-            }
-            false => Source::Url(Box::new(
-                UrlSource::new(config).map_err(|e| format!("{}: {}", e.key, e.message))?,
-            )),
+        let source = if config.store {
+            let id = saved.as_ref().and_then(|saved| saved.id.clone());
+            Source::Store(StoreSource::new(is_foreign, id))
+        } else {
+            let source = UrlSource::new(config).map_err(|e| format!("{}: {}", e.key, e.message))?;
+            Source::Url(Box::new(source))
         };
+
         let document = saved.map(|saved| saved.document);
         Ok(Some(LocalCopy {
             source,
@@ -84,6 +89,7 @@ impl LocalCopy {
         }))
     }
 
+    /// Updates the document from the source. `known` are the node's revocations before the read.
     pub(super) async fn pull(
         &mut self,
         store: &StoreHandle,
@@ -102,7 +108,8 @@ impl LocalCopy {
         }
     }
 
-    /// The document's tenants that have lost their owner since it was read, by the revocations of other nodes.
+    /// Returns the document's tenants that other nodes have deleted or replaced since it was read, as the revocations
+    /// in `known` show.
     pub(super) fn superseded(&self, known: &RevocationList) -> BTreeSet<TenantId> {
         let tenants = known.entries().filter_map(|entry| {
             let id = entry.deleted_tenant()?;
@@ -123,15 +130,20 @@ impl LocalCopy {
             Source::Store(source) => (!source.is_foreign, source.id.clone()),
             Source::Url(_) => (false, None),
         };
-        // A file that this process did not write may be a restored backup. The copy of a URL is only a cache.
+
+        // A file that this process did not write may be a restored backup, whose entries must not be lost silently.
+        // That does not apply to a copy from a URL, which is only a cache.
         let existing = file.clone();
         let written_at = self.written_at;
         let found =
             blocking(move || if modified(&existing) == written_at { Ok(None) } else { existing.read() });
-        if let Some(found) = found.await?.filter(|found| found.from_store) {
+        if let Some(found) = found.await?
+            && found.from_store
+        {
             self.discarded.add(found.document, &document, "the source has replaced the copy in data_dir");
         }
         self.discarded.save().await?;
+
         let saved = Saved { from_store, id, document: document.clone() };
         self.written_at = blocking(move || file.overwrite(&saved).map(|()| modified(&file))).await?;
         self.saved = Some(document);

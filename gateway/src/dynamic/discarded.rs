@@ -1,4 +1,5 @@
-//! Copies of the document that lost entries to another. An operator may have restored one, so it is kept as an export.
+//! Copies of the document that have lost entries to the copy that replaced them. An operator may have restored such a
+//! copy on purpose, so it is kept as an export.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -11,15 +12,17 @@ use super::{Document, export};
 use crate::runtime::data_dir::{DataDir, DataDirError};
 
 const DIRECTORY: &str = "discarded";
-/// A node that missed a write while it was down also discards its copy, so they would pile up.
+/// The maximum number of saved copies. They would otherwise pile up, because a node that missed a write while it was
+/// down also discards its copy.
 const MAX_COPIES: usize = 10;
-/// Maximum entries that a warning names.
+/// The maximum number of entries that a warning names.
 const MAX_LISTED: usize = 20;
 
 pub(super) struct Discarded {
     data_dir: Option<DataDir>,
     unsaved: Vec<Arc<Document>>,
-    /// The revisions of the latest copy and its replacement. A retry reports them again.
+    /// The revisions of the latest discarded copy and of its replacement. A retry adds the same pair again, which is
+    /// then ignored.
     last: Option<(u64, u64)>,
 }
 
@@ -28,15 +31,21 @@ impl Discarded {
         Discarded { data_dir, unsaved: Vec::new(), last: None }
     }
 
-    /// Logs the entries of `copy` that `replacement` changes or lacks. If there are any, the copy is to be saved.
+    /// Logs the entries of `copy` that `replacement` changes or lacks. If there are any, the copy is queued for
+    /// [`Discarded::save`].
     pub(super) fn add(&mut self, copy: Arc<Document>, replacement: &Document, reason: &str) {
         let lost =
             copy.entries().filter(|(key, json)| replacement.get(key).is_none_or(|(_, new)| new != *json));
         let lost: Vec<_> = lost.map(|(key, _)| key.as_str()).collect();
-        let revisions = (copy.revision, replacement.revision);
-        if lost.is_empty() || self.last.replace(revisions) == Some(revisions) {
+        if lost.is_empty() {
             return;
         }
+        let revisions = (copy.revision, replacement.revision);
+        if self.last == Some(revisions) {
+            return;
+        }
+        self.last = Some(revisions);
+
         let entries = lost[..lost.len().min(MAX_LISTED)].join(", ");
         warn!(count = lost.len(), entries, "dynamic: discarded entries, because {reason}");
         if self.data_dir.is_some() && self.unsaved.len() < MAX_COPIES && !self.unsaved.contains(&copy) {
@@ -56,6 +65,7 @@ impl Discarded {
     }
 }
 
+/// Saves a copy as an export, and deletes the oldest ones beyond [`MAX_COPIES`].
 fn write(data_dir: &DataDir, copy: &Document) -> Result<(), DataDirError> {
     let directory = data_dir.subdirectory(DIRECTORY)?;
     let mut earlier = directory.files::<Value>(0)?;
@@ -63,6 +73,7 @@ fn write(data_dir: &DataDir, copy: &Document) -> Result<(), DataDirError> {
     let file = directory.file::<Value>(&format!("{now}-{}.json", copy.revision), 0);
     file.overwrite_bare(&export(copy))?;
     warn!(file = %file.path().display(), "dynamic: kept the discarded copy; `piko apply -f FILE` restores it");
+
     earlier.sort_by(|a, b| b.path().cmp(a.path()));
     for oldest in earlier.iter().skip(MAX_COPIES - 1) {
         oldest.remove()?;

@@ -1,4 +1,5 @@
-//! The dynamic document: entries with revisions, which copies merge without losing a write or reviving an entry.
+//! The dynamic document. Its entries have revisions, so that two copies merge without losing a write or reviving a
+//! deleted entry.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,17 +15,18 @@ use crate::runtime::clock::unix_millis;
 /// Maximum size of a document in bytes, as text and as the sum of its entries.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = piko_config::limits::MAX_BYTES;
 const MAX_ENTRIES: usize = 50_000;
-/// What the sections around the entries add to [`Document::export_size`].
-const EMPTY_EXPORT_SIZE: [usize; 3] = [0, 66, 6];
-/// Above this number, the older half is dropped.
+/// The size that the sections around the entries add to [`Document::export_size`].
+const EMPTY_EXPORT_SIZE: ExportSize = ExportSize { entries: 0, bytes: 66, values: 6 };
+/// The maximum number of tombstones. Above it, the older half is dropped.
 const MAX_TOMBSTONES: usize = if cfg!(test) { 4 } else { 10_000 };
 
 const ENDPOINTS: &str = "endpoints/";
 const TENANTS: &str = "tenants/";
-/// The tombstone of a deleted tenant's domain. No ID has a slash, and 0.4.0 keeps it like any other.
+/// The prefix of the tombstones that record a deleted tenant's domains. They cannot collide with a tenant, because no
+/// ID has a slash, and release 0.4.0 keeps them like any other tombstone.
 const FORMER_DOMAINS: &str = "tenants//";
 
-/// `endpoints/NAME` or `tenants/ID`.
+/// The key of an entry: `endpoints/NAME` or `tenants/ID`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct EntryKey(Arc<str>);
 
@@ -32,20 +34,28 @@ pub(crate) struct EntryKey(Arc<str>);
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) revision: u64,
-    /// With sorted keys. `None` is a tombstone.
+    /// The entry as JSON with sorted keys, or `None` for a tombstone.
     pub(crate) json: Option<Arc<str>>,
 }
 
-/// Entries to write, or with `None` to delete.
+/// The entries that one write changes. `None` deletes an entry.
 pub(crate) type Edits = BTreeMap<EntryKey, Option<Arc<str>>>;
 
+/// The dynamic endpoints and tenants, with the tombstones of deleted ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Document {
-    /// The highest of its records' revisions, or 0.
+    /// The highest revision of any record, or 0 for a new document.
     pub(crate) revision: u64,
     /// Tombstones up to this revision have been dropped.
     pub(crate) horizon: u64,
     pub(crate) records: BTreeMap<EntryKey, Record>,
+}
+
+/// Upper bounds of the size of an export, which must be within the limits to be restored.
+struct ExportSize {
+    entries: usize,
+    bytes: usize,
+    values: usize,
 }
 
 impl EntryKey {
@@ -57,7 +67,7 @@ impl EntryKey {
         EntryKey([TENANTS, id].concat().into())
     }
 
-    /// Like [`FORMER_DOMAINS`], a tombstone without an entry. See [`Document::with_orphans`].
+    /// Returns the key of the tombstone that [`Document::with_orphans`] writes for a tenant. It never has an entry.
     fn orphans(id: &TenantId) -> EntryKey {
         EntryKey::tenant(&format!("{id}/orphans"))
     }
@@ -75,17 +85,17 @@ impl EntryKey {
         self.0.starts_with(TENANTS)
     }
 
-    /// The ID, if it is a tenant with a valid one.
+    /// Returns the tenant's ID, if this is the key of a tenant and the ID is valid.
     pub(crate) fn tenant_id(&self) -> Option<TenantId> {
         self.0.strip_prefix(TENANTS)?.parse().ok()
     }
 
-    /// The tenant, if it is an endpoint or a pattern that names one.
+    /// Returns the tenant of an endpoint or pattern, if its name starts with one.
     pub(super) fn endpoint_tenant(&self) -> Option<TenantId> {
         self.0.strip_prefix(ENDPOINTS)?.split_once('/')?.0.trim().parse().ok()
     }
 
-    /// Where the file would have this entry.
+    /// Returns the dotted key that this entry would have in the configuration file.
     pub(super) fn config_key(&self) -> String {
         format!("proxy.{}", self.0.replacen('/', ".", 1))
     }
@@ -113,7 +123,8 @@ impl Document {
         self.get(&EntryKey::tenant(id.as_str())).map(|(revision, _)| revision)
     }
 
-    /// The revision of a write now. The clock orders it after any that the store has lost, and that this node never saw.
+    /// Returns the revision for a new write. It is taken from the clock, so that it is later than any revision that the
+    /// store has lost and this node never saw.
     pub(crate) fn next_revision(&self) -> u64 {
         let now = unix_millis();
         now.max(self.revision.saturating_add(1))
@@ -123,7 +134,7 @@ impl Document {
         self.records.iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)))
     }
 
-    /// The domains of deleted tenants. Only a store records them.
+    /// Returns the domains of deleted tenants. Only a document in the store records them.
     pub(crate) fn former_domains(&self) -> impl Iterator<Item = &str> {
         self.records
             .range(EntryKey(FORMER_DOMAINS.into())..)
@@ -137,7 +148,7 @@ impl Document {
         tombstones.filter_map(|(key, record)| Some((key.tenant_id()?, record.revision)))
     }
 
-    /// Adds to the latest write.
+    /// Records the domains of deleted tenants as part of the latest write.
     pub(super) fn with_former_domains(mut self, domains: impl IntoIterator<Item = String>) -> Document {
         for domain in domains {
             let tombstone = Record { revision: self.revision, json: None };
@@ -160,7 +171,8 @@ impl Document {
         self
     }
 
-    /// If the tenant has a tombstone, the revision up to which the entries under its ID are its own.
+    /// If the tenant has a tombstone, returns the revision up to which the entries under its ID belong to the deleted
+    /// tenant.
     pub(super) fn orphaned_at(&self, id: &TenantId) -> Option<u64> {
         let tombstone =
             self.records.get(&EntryKey::tenant(id.as_str())).filter(|record| record.json.is_none())?;
@@ -168,17 +180,17 @@ impl Document {
         Some(restored.map_or(0, |record| record.revision).max(tombstone.revision))
     }
 
-    /// Adds the deletion of every entry that `edits` does not name.
+    /// Adds to `edits` the deletion of every entry that it does not name.
     pub(crate) fn delete_others(&self, edits: &mut Edits) {
         for (key, _) in self.entries() {
             edits.entry(key.clone()).or_default();
         }
     }
 
-    /// The document after one write, or `None` if that changes nothing.
+    /// Returns the document after one write, or `None` if the write changes nothing.
     ///
     /// # Errors
-    /// If it would exceed a limit.
+    /// Returns an error if the document would exceed a limit.
     pub(crate) fn edit(&self, edits: Edits) -> Result<Option<Document>, String> {
         self.edit_renewing(edits, |_| false)
     }
@@ -193,27 +205,46 @@ impl Document {
         if edits.is_empty() {
             return Ok(None);
         }
+
         let revision = self.next_revision();
         let mut next = Document { revision, ..self.clone() };
         next.records.extend(edits.into_iter().map(|(key, json)| (key, Record { revision, json })));
         next.drop_old_tombstones();
-        let limits = [(MAX_ENTRIES, "entries"), (MAX_DOCUMENT_BYTES, "bytes"), (MAX_VALUES, "values")];
-        for (i, (size, (limit, unit))) in next.export_size().into_iter().zip(limits).enumerate() {
-            // A merge or an earlier version may have exceeded a limit, which must not prevent a deletion.
-            if size > limit && size > self.export_size()[i] {
-                return Err(format!("the document would have {size} {unit}; the limit is {limit} {unit}"));
-            }
-        }
+        next.check_limits(self)?;
         Ok(Some(next))
     }
 
-    /// Upper bounds of the entries, bytes and values of an export, which must be within the limits to be restored.
-    fn export_size(&self) -> [usize; 3] {
-        self.entries().fold(EMPTY_EXPORT_SIZE, |[entries, bytes, values], (key, json)| {
-            // Each section of a tenant has its ID.
-            let names = key.0.len() + if key.is_tenant() { key.name().len() } else { 0 };
-            [entries + 1, bytes + names + json.len(), values + count_values(json)]
-        })
+    /// Checks that the document has not grown beyond a limit since `previous`. A merge or an earlier version may have
+    /// exceeded a limit already, which must not prevent a deletion.
+    fn check_limits(&self, previous: &Document) -> Result<(), String> {
+        let size = self.export_size();
+        let exceeds = |size, limit, unit| {
+            Err(format!("the document would have {size} {unit}; the limit is {limit} {unit}"))
+        };
+        if size.entries > MAX_ENTRIES && size.entries > previous.export_size().entries {
+            return exceeds(size.entries, MAX_ENTRIES, "entries");
+        }
+        if size.bytes > MAX_DOCUMENT_BYTES && size.bytes > previous.export_size().bytes {
+            return exceeds(size.bytes, MAX_DOCUMENT_BYTES, "bytes");
+        }
+        if size.values > MAX_VALUES && size.values > previous.export_size().values {
+            return exceeds(size.values, MAX_VALUES, "values");
+        }
+        Ok(())
+    }
+
+    fn export_size(&self) -> ExportSize {
+        let mut size = EMPTY_EXPORT_SIZE;
+        for (key, json) in self.entries() {
+            size.entries += 1;
+            size.bytes += key.0.len() + json.len();
+            if key.is_tenant() {
+                // An export repeats the ID, because a tenant has two sections.
+                size.bytes += key.name().len();
+            }
+            size.values += count_values(json);
+        }
+        size
     }
 
     fn drop_old_tombstones(&mut self) {
@@ -221,14 +252,16 @@ impl Document {
         let mut revisions: Vec<_> = tombstones.map(|record| record.revision).collect();
         if revisions.len() > MAX_TOMBSTONES {
             let middle = revisions.len() / 2;
-            // Not those of the latest write, which other copies have yet to see.
-            let horizon = (*revisions.select_nth_unstable(middle).1).min(self.revision - 1);
+            let (_, &mut median, _) = revisions.select_nth_unstable(middle);
+            // The tombstones of the latest write stay, because other copies have yet to see them.
+            let horizon = median.min(self.revision - 1);
             self.horizon = self.horizon.max(horizon);
             self.records.retain(|_, record| record.json.is_some() || record.revision > horizon);
         }
     }
 
-    /// Takes the later write of each entry. One that the other copy lacks from before its horizon was deleted.
+    /// Merges two copies by taking the later write of each entry. If one copy lacks an entry that is older than its
+    /// horizon, that entry was deleted.
     pub(crate) fn merge(&self, other: &Document) -> Document {
         let records = self.join(other).filter_map(|(key, own, theirs)| {
             let record = match (own, theirs) {
@@ -243,11 +276,12 @@ impl Document {
         Document { revision, horizon, records: records.collect() }
     }
 
-    /// The keys whose records differ, with the record in `self` and in `other`.
+    /// Returns the keys whose records differ, each with its record in `self` and in `other`.
     pub(crate) fn differences<'d>(&'d self, other: &'d Document) -> impl Iterator<Item = Pair<'d>> {
         self.join(other).filter(|(_, own, theirs)| own != theirs)
     }
 
+    /// Returns the keys of both documents in order, each with its record in `self` and in `other`.
     fn join<'d>(&'d self, other: &'d Document) -> impl Iterator<Item = Pair<'d>> {
         let mut own = self.records.iter().peekable();
         let mut theirs = other.records.iter().peekable();
@@ -264,13 +298,14 @@ impl Document {
     }
 }
 
-/// The form of [`Record::json`].
+/// Serializes an entry in the form of [`Record::json`].
 pub(super) fn canonical(mut entry: serde_json::Value) -> Arc<str> {
     entry.sort_all_objects();
     entry.to_string().into()
 }
 
-/// The scalars, lists and mappings in canonical JSON. Parsing every entry would slow each write down.
+/// Counts the scalars, lists and mappings in canonical JSON. It scans the bytes, because parsing every entry would slow
+/// each write down.
 fn count_values(json: &str) -> usize {
     let mut count = 1;
     let mut in_string = false;
@@ -286,6 +321,7 @@ fn count_values(json: &str) -> usize {
     count
 }
 
+/// A key with its record in each of two documents.
 type Pair<'d> = (&'d EntryKey, Option<&'d Record>, Option<&'d Record>);
 
 #[cfg(test)]

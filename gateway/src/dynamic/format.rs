@@ -13,17 +13,18 @@ use super::document::{Document, Edits, EntryKey, canonical};
 use super::redaction::redacted;
 use crate::config::{Config, EndpointConfig, ProxyTenantConfig};
 
-/// Longer than any valid name.
+/// The maximum length of an entry's name in bytes, which is more than any valid name has.
 const MAX_NAME: usize = 512;
-/// Marks an entry of another tenant that had the same ID. It is no valid key, so every release closes the entry.
+/// The key that marks an entry as left by another tenant with the same ID. It is not a valid key, so every release
+/// closes the entry.
 pub(super) const INHERITED: &str = "inherited";
 
-/// A document is a part of a configuration file.
+/// The parser of a whole document, which has the form of a partial configuration file.
 static DOCUMENT: LazyLock<Fragment<Config>> = LazyLock::new(Fragment::default);
 pub(super) static ENDPOINT: LazyLock<Fragment<EndpointConfig>> = LazyLock::new(Fragment::default);
 pub(super) static TENANT: LazyLock<Fragment<TenantEntry>> = LazyLock::new(Fragment::default);
 
-/// What `proxy.tenants` and `upstream.tenants` have for one tenant.
+/// One tenant's sections of `proxy.tenants` and `upstream.tenants`.
 #[derive(Debug, Clone, Default, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct TenantEntry {
@@ -40,12 +41,14 @@ pub(super) struct AgentSettings {
 /// Splits a document into its entries, which are not checked yet.
 ///
 /// # Errors
-/// If anything outside an entry is wrong. A misspelled or empty section would otherwise delete its entries.
+/// Returns an error if anything outside an entry is wrong. A misspelled or empty section would otherwise delete its
+/// entries.
 pub(crate) fn parse_document(text: &[u8]) -> Result<Edits, String> {
     split(DOCUMENT.parse(text)?, text)
 }
 
-/// Like [`parse_document`], for one that may be an export. Only that has the key `revocations`.
+/// Splits a document that may be an export into its entries and its revocations. Only an export has the key
+/// `revocations`.
 pub(crate) fn parse_export(text: &[u8]) -> Result<(Edits, Option<Vec<Revocation>>), String> {
     let mut root = DOCUMENT.parse(text)?;
     let Some(list) = root.as_object_mut().and_then(|root| root.remove("revocations")) else {
@@ -54,34 +57,24 @@ pub(crate) fn parse_export(text: &[u8]) -> Result<(Edits, Option<Vec<Revocation>
     let list = serde_json::from_value::<Vec<Revocation>>(list)
         .ok()
         .filter(|list| list.iter().all(Revocation::is_valid));
-    Ok((split(root, text)?, Some(list.ok_or("revocations: expected the list that `piko export` wrote")?)))
+    let edits = split(root, text)?;
+    let list = list.ok_or("revocations: expected the list that `piko export` wrote")?;
+    Ok((edits, Some(list)))
 }
 
 fn split(root: Value, text: &[u8]) -> Result<Edits, String> {
     let mut root = section(Some(root), "the document")?;
     let mut proxy = section(root.remove("proxy"), "proxy")?;
     let mut upstream = section(root.remove("upstream"), "upstream")?;
+
     let endpoints = section(proxy.remove("endpoints"), "proxy.endpoints")?;
     let mut entries: BTreeMap<_, _> =
         endpoints.into_iter().map(|(name, entry)| (EntryKey::endpoint(&name), entry)).collect();
     for (id, tenant) in section(proxy.remove("tenants"), "proxy.tenants")? {
         entries.insert(EntryKey::tenant(&id), json!({ "proxy": tenant }));
     }
-    // Go encodes an empty list as null. In YAML, that is also what a truncated file has.
-    let is_json = || serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok();
-    let tenants = upstream.remove("tenants").filter(|tenants| !(tenants.is_null() && is_json()));
-    let Value::Array(tenants) = tenants.unwrap_or(json!([])) else {
-        return Err("upstream.tenants: expected a list; for none, write []".into());
-    };
-    for (i, mut tenant) in tenants.into_iter().enumerate() {
-        let Some(Value::String(id)) = tenant.as_object_mut().and_then(|tenant| tenant.remove("id")) else {
-            return Err(format!("upstream.tenants[{i}].id: is missing"));
-        };
-        let entry = entries.entry(EntryKey::tenant(&id)).or_default();
-        if !std::mem::replace(&mut entry["upstream"], tenant).is_null() {
-            return Err(format!("upstream.tenants[{i}].id: {id:.MAX_NAME$} is a duplicate"));
-        }
-    }
+    add_upstream_tenants(&mut entries, upstream.remove("tenants"), text)?;
+
     for (prefix, rest) in [("", root), ("proxy.", proxy), ("upstream.", upstream)] {
         if let Some(key) = rest.keys().next() {
             let known = "a document has only proxy.endpoints, proxy.tenants and upstream.tenants";
@@ -94,6 +87,34 @@ fn split(root: Value, text: &[u8]) -> Result<Edits, String> {
     Ok(entries.into_iter().map(|(key, entry)| (key, Some(canonical(entry)))).collect())
 }
 
+/// Adds each item of `upstream.tenants` to the entry of its tenant. `text` is the whole document.
+fn add_upstream_tenants(
+    entries: &mut BTreeMap<EntryKey, Value>,
+    list: Option<Value>,
+    text: &[u8],
+) -> Result<(), String> {
+    let is_json = || serde_json::from_slice::<serde::de::IgnoredAny>(text).is_ok();
+    let tenants = match list {
+        None => Vec::new(),
+        Some(Value::Array(tenants)) => tenants,
+        // Go encodes an empty list as null. Null is refused in YAML, where a truncated file produces it too.
+        Some(Value::Null) if is_json() => Vec::new(),
+        Some(_) => return Err("upstream.tenants: expected a list; for none, write []".into()),
+    };
+    for (i, mut tenant) in tenants.into_iter().enumerate() {
+        let Some(Value::String(id)) = tenant.as_object_mut().and_then(|tenant| tenant.remove("id")) else {
+            return Err(format!("upstream.tenants[{i}].id: is missing"));
+        };
+        let entry = entries.entry(EntryKey::tenant(&id)).or_default();
+        if !entry["upstream"].is_null() {
+            return Err(format!("upstream.tenants[{i}].id: {id:.MAX_NAME$} is a duplicate"));
+        }
+        entry["upstream"] = tenant;
+    }
+    Ok(())
+}
+
+/// Returns the fields of a section, which may be missing but not null.
 fn section(value: Option<Value>, key: &str) -> Result<Map<String, Value>, String> {
     match value {
         None => Ok(Map::new()),
@@ -102,11 +123,14 @@ fn section(value: Option<Value>, key: &str) -> Result<Map<String, Value>, String
     }
 }
 
-/// Adds to each tenant in `edits` the section that only `current` has. A document lists the two sections apart.
+/// Adds to each tenant in `edits` the section that only `current` has. A document lists a tenant's `proxy` and
+/// `upstream` sections separately, so it may name just one of them.
 pub(crate) fn keep_other_sections(edits: &mut Edits, current: &Document) {
     let sections = |json: &str| serde_json::from_str::<Map<String, Value>>(json).unwrap_or_default();
     for (key, json) in edits.iter_mut().filter(|(key, _)| key.is_tenant()) {
-        if let (Some(json), Some((_, stored))) = (json, current.get(key)) {
+        if let Some(json) = json
+            && let Some((_, stored)) = current.get(key)
+        {
             let mut entry = sections(stored);
             entry.extend(sections(json));
             *json = canonical(entry.into());
@@ -120,12 +144,12 @@ pub(crate) fn parse_entry(key: &EntryKey, text: &[u8]) -> Result<Edits, String> 
     Ok([(key.clone(), Some(canonical(entry?)))].into())
 }
 
-/// The document in the form that [`parse_document`] reads, with secrets redacted.
+/// Returns the document in the form that [`parse_document`] reads, with secrets redacted.
 pub(crate) fn render(document: &Document) -> Value {
     render_with(document, redacted)
 }
 
-/// Like [`render`], with the secrets, and an empty list of revocations.
+/// Returns the document as an export, which has the secrets and an empty list of revocations.
 pub(crate) fn export(document: &Document) -> Value {
     let mut export = render_with(document, |json| serde_json::from_str(json).unwrap_or_default());
     export["revocations"] = json!([]);
@@ -150,8 +174,8 @@ fn render_with(document: &Document, read: fn(&str) -> Value) -> Value {
             clients.insert(name.clone(), proxy.unwrap_or(json!({})));
         }
         if let Some(Value::Object(settings)) = upstream {
-            agents
-                .push(Value::Object([("id".to_owned(), name.into())].into_iter().chain(settings).collect()));
+            let id = ("id".to_owned(), Value::from(name));
+            agents.push(Value::Object([id].into_iter().chain(settings).collect()));
         }
     }
     json!({ "proxy": { "endpoints": endpoints, "tenants": clients }, "upstream": { "tenants": agents } })

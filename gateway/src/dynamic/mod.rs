@@ -1,7 +1,14 @@
-//! The source of dynamic policies and tenants: a polled URL, or the store behind the configuration API.
+//! Dynamic policies and tenants, which come from a polled URL or from the store behind the configuration API.
 //!
 //! Every node keeps a copy of the document, in memory and in `data_dir`. Changes are never gossiped: a node that has
-//! written to the store only tells the others to read it.
+//! written to the store only requests that the others read it.
+//!
+//! - Start with `service`, which keeps the node's `copy` in sync with the `url` or the `store`, on the schedule of
+//!   `polls`. `discarded` saves the copies that lose entries on the way.
+//! - `document` has the entries and their revisions, `format` their text form, and `redaction` hides their secrets.
+//! - `compile` merges the document with the configuration file into an [`Overlay`]. `offline` does so without a node.
+//! - `write` handles a change through the API. It applies the rules for reused tenant IDs in `succession`, and notifies
+//!   the other nodes through `peers`.
 
 mod compile;
 mod copy;

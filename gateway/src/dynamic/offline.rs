@@ -12,9 +12,9 @@ use crate::config::Config;
 /// A document as a node with a given file would apply it.
 #[non_exhaustive]
 pub struct CompiledDocument {
-    /// Why entries are not in effect.
+    /// The reason for each entry that is not in effect.
     pub errors: Vec<String>,
-    /// The warnings of its entries.
+    /// The warnings about the document's entries.
     pub warnings: Vec<String>,
     pub(crate) overlay: Overlay,
 }
@@ -23,7 +23,7 @@ impl CompiledDocument {
     /// Compiles a validated file and the text of a document.
     ///
     /// # Errors
-    /// If a node would refuse the whole document.
+    /// Returns an error if a node would refuse the whole document.
     pub fn parse(file: &Config, text: &[u8]) -> Result<CompiledDocument, String> {
         let edits = if file.dynamic.store { parse_export(text)?.0 } else { parse_document(text)? };
         let document = Document::default().edit(edits)?;
@@ -33,7 +33,7 @@ impl CompiledDocument {
     /// Compiles a validated file and the document at its `dynamic.url`.
     ///
     /// # Errors
-    /// If a node's poll would fail.
+    /// Returns an error if a node's poll would fail.
     pub async fn fetch(file: &Config) -> Result<CompiledDocument, String> {
         let mut document = None;
         UrlSource::new(&file.dynamic).map_err(describe)?.pull(&mut document).await?;

@@ -1,4 +1,4 @@
-//! The request by which a node has the others read the store at once. It carries no entry.
+//! The peer request that makes the other nodes read the store at once. The request carries no entries.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,20 +22,22 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Synced {
     pub(super) revision: u64,
     pub(super) error: Option<String>,
-    /// False for 0.4.0, where tunnels outlive their tenant.
+    /// Whether the node closes the tunnels of a deleted tenant. Release 0.4.0 does not, and omits this field.
     #[serde(default)]
     pub(super) closes_tunnels: bool,
-    /// False for 0.5.0, where the tokens of a shared key outlive their tenant.
+    /// Whether the node refuses the tokens that a deleted tenant has from a shared key. Release 0.5.0 does not, and
+    /// omits this field.
     #[serde(default)]
     pub(super) revokes_deleted: bool,
     #[serde(default)]
     pub(super) port_errors: BTreeMap<EntryKey, String>,
 }
 
+/// One node's response to the request.
 pub(super) struct Reply {
     id: NodeId,
     is_active: bool,
-    /// An error if the node did not respond.
+    /// The node's state, or an error if it did not respond.
     result: Result<Synced, String>,
 }
 
@@ -50,6 +52,19 @@ pub(crate) struct NodeResult {
     warning: Option<&'static str>,
 }
 
+impl Synced {
+    /// Returns a warning if the node's version lets a deleted tenant keep some access.
+    fn version_warning(&self) -> Option<&'static str> {
+        if self.revokes_deleted {
+            None
+        } else if self.closes_tunnels {
+            Some("its version accepts the earlier tokens of a deleted tenant; upgrade it")
+        } else {
+            Some("its version keeps the tunnels of a deleted tenant or key open; upgrade it")
+        }
+    }
+}
+
 impl NodeResult {
     pub(super) fn new(id: NodeId, error: Option<String>) -> NodeResult {
         NodeResult { id, applied: error.is_none(), error, warning: None }
@@ -57,14 +72,13 @@ impl NodeResult {
 }
 
 impl Reply {
-    /// `keys` are the entries that the write names.
+    /// Returns whether this node has applied the write of `revision`, which names the entries `keys`. If the write
+    /// changes a tenant, the result also warns about a node that is too old to enforce that.
     pub(super) fn confirm(self, revision: u64, keys: &[EntryKey], changes_tenant: bool) -> NodeResult {
-        let synced = self.result.as_ref().ok().filter(|synced| changes_tenant && synced.error.is_none());
-        let warning =
-            synced.filter(|synced| !synced.revokes_deleted).map(|synced| match synced.closes_tunnels {
-                true => "its version accepts the earlier tokens of a deleted tenant; upgrade it",
-                false => "its version keeps the tunnels of a deleted tenant or key open; upgrade it",
-            });
+        let warning = match &self.result {
+            Ok(synced) if changes_tenant && synced.error.is_none() => synced.version_warning(),
+            _ => None,
+        };
         let error = match self.result {
             Ok(synced) if synced.revision >= revision => {
                 synced.error.or(first_error(&synced.port_errors, keys))
@@ -80,6 +94,7 @@ pub(super) fn first_error(errors: &BTreeMap<EntryKey, String>, keys: &[EntryKey]
     keys.iter().find_map(|key| errors.get(key)).cloned()
 }
 
+/// Requests that every other node read its source, and waits for their replies.
 pub(super) async fn sync_all(peers: &LinkedPeers) -> Vec<Reply> {
     let others = peers.table.other_members();
     join_all(others.into_iter().map(|node| async move {
@@ -103,7 +118,8 @@ async fn sync(peers: &LinkedPeers, node: &NodeId) -> Result<Synced, String> {
     }
 }
 
-/// Checks that no node has a later document than a starting one. If that has none at all, every node must say so.
+/// Checks that no other node has a later document than this starting node, whose document is at `revision`. If that
+/// document is empty, every active node must confirm that its own is empty too.
 pub(super) fn check_not_ahead(replies: &[Reply], revision: u64) -> Result<(), String> {
     for Reply { id, is_active, result } in replies {
         match result {

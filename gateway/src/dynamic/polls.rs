@@ -1,13 +1,13 @@
-//! The schedule of a source's polls, which others can bring forward.
+//! The schedule of a source's polls, which callers can bring forward.
 
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Minimum time before a requested poll. Anyone who reaches the upstream port can request one.
+/// The minimum time before a requested poll, since anyone who reaches the upstream port can request one.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a caller waits for its poll. Less than the timeout of an agent's handshake.
+/// How long a caller waits for its poll. It is shorter than the timeout of an agent's handshake.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -18,11 +18,13 @@ pub(crate) struct Polls {
 }
 
 impl Polls {
+    /// Requests a poll without waiting for it.
     pub(super) fn request(&self) {
         self.requested.notify_one();
     }
 
-    /// Waits for a poll that begins after this call, and returns whether it ended in time. Callers share it.
+    /// Waits for a poll that begins after this call, and returns whether it ended in time. Concurrent callers share one
+    /// poll.
     pub(crate) async fn poll_now(&self) -> bool {
         let now = Some(Instant::now());
         let mut last = self.last.subscribe();

@@ -1,4 +1,4 @@
-//! Secrets in entries: hidden in responses, and kept when a client writes back what it has read.
+//! The secrets in entries. They are hidden in responses, and preserved when a client writes back what it has read.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::document::{Document, Edits, canonical};
 
-/// One key that a write changes. A side on which it is not set is left out.
+/// One key that a write changes. `before` or `after` is left out if the key is not set on that side.
 #[derive(Debug, Serialize)]
 pub(crate) struct KeyChange {
     key: String,
@@ -18,7 +18,7 @@ pub(crate) struct KeyChange {
     after: Option<Value>,
 }
 
-/// An entry as responses show it.
+/// Returns an entry with its secrets hidden, as responses show it.
 pub(crate) fn redacted(json: &str) -> Value {
     let mut entry = parse(json);
     visit(&mut entry, "", &mut |pointer, value| hide(pointer, value));
@@ -28,7 +28,7 @@ pub(crate) fn redacted(json: &str) -> Value {
 /// Replaces each redacted secret in `edits` with the one that `current` has at the same key.
 ///
 /// # Errors
-/// If it has none.
+/// Returns an error if `current` has no matching secret there.
 pub(crate) fn restore_secrets(edits: &mut Edits, current: &Document) -> Result<(), String> {
     for (key, json) in edits.iter_mut() {
         let Some(json) = json.as_mut().filter(|json| json.contains("***")) else { continue };
@@ -37,7 +37,8 @@ pub(crate) fn restore_secrets(edits: &mut Edits, current: &Document) -> Result<(
         let mut unknown = None;
         visit(&mut entry, "", &mut |pointer, value| {
             let is_hidden = value.as_str().is_some_and(|text| text.contains("***"));
-            if !is_hidden || !is_url(pointer) && (!is_secret(pointer) || value != Secret::SHOWN) {
+            let is_placeholder = is_secret(pointer) && *value == Secret::SHOWN;
+            if !is_hidden || !(is_url(pointer) || is_placeholder) {
                 return;
             }
             match stored.pointer(pointer).filter(|secret| shown(pointer, secret) == *value) {
@@ -53,23 +54,28 @@ pub(crate) fn restore_secrets(edits: &mut Edits, current: &Document) -> Result<(
     Ok(())
 }
 
-/// The keys whose values differ, with secrets redacted.
+/// Returns the keys whose values differ between two versions of an entry, with secrets redacted.
 pub(crate) fn diff(before: Option<&str>, after: Option<&str>) -> Vec<KeyChange> {
-    let [before, after] = [before, after].map(|json| {
-        let mut values = BTreeMap::new();
-        visit(&mut json.map(parse).unwrap_or_default(), "", &mut |pointer, value| {
-            values.insert(pointer.to_owned(), value.take());
-        });
-        values.remove("");
-        values
-    });
+    let before = leaves(before);
+    let after = leaves(after);
     let pointers: BTreeSet<_> = before.keys().chain(after.keys()).collect();
     let change = |pointer: &String| {
-        let [before, after] =
-            [&before, &after].map(|side| side.get(pointer).map(|value| shown(pointer, value)));
+        let before = before.get(pointer).map(|value| shown(pointer, value));
+        let after = after.get(pointer).map(|value| shown(pointer, value));
         KeyChange { key: dotted(pointer), before, after }
     };
     pointers.into_iter().filter(|pointer| before.get(*pointer) != after.get(*pointer)).map(change).collect()
+}
+
+/// Returns the leaves of an entry by their JSON pointers. A missing entry has none.
+fn leaves(json: Option<&str>) -> BTreeMap<String, Value> {
+    let mut entry = json.map(parse).unwrap_or_default();
+    let mut values = BTreeMap::new();
+    visit(&mut entry, "", &mut |pointer, value| {
+        values.insert(pointer.to_owned(), value.take());
+    });
+    values.remove("");
+    values
 }
 
 fn parse(json: &str) -> Value {
@@ -93,6 +99,7 @@ fn visit(value: &mut Value, pointer: &str, leaf: &mut impl FnMut(&str, &mut Valu
     }
 }
 
+/// Converts a JSON pointer such as `/routes/0/path` into the key `routes[0].path`.
 fn dotted(pointer: &str) -> String {
     let part = |part: &str| match part.parse::<usize>() {
         Ok(index) => format!("[{index}]"),
@@ -115,13 +122,14 @@ fn hide(pointer: &str, value: &mut Value) {
     }
 }
 
-/// By name rather than by type, since an invalid entry may have a secret under a misspelled key. Request headers often
-/// carry a service's credentials.
+/// Returns whether a key holds a secret. It goes by name rather than by type, since an invalid entry may have a secret
+/// under a misspelled key. Request headers count too, because they often carry a service's credentials.
 fn is_secret(pointer: &str) -> bool {
     let name = pointer.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
     let is_header = pointer.strip_prefix("/headers/request/").is_some_and(|rest| rest.contains('/'));
     let words = ["secret", "hmac", "password", "token", "authorization", "set-cookie", "key"];
-    is_header || words.iter().any(|word| name.contains(word)) && !name.ends_with("public_key")
+    let has_secret_name = words.iter().any(|word| name.contains(word)) && !name.ends_with("public_key");
+    is_header || has_secret_name
 }
 
 fn is_url(pointer: &str) -> bool {

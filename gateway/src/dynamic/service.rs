@@ -25,10 +25,12 @@ use crate::replicated::{LinkedPeers, Replicator};
 /// Maximum interval between polls while the node is not ready.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Puts an overlay into effect.
+/// The receiver of compiled documents, which puts them into effect. The node's reloader implements it.
 pub(crate) trait Publisher: Send + Sync {
-    /// If the file was reloaded meanwhile, the overlay's document is applied to the new one.
-    // With the lifetime bounds of `async_trait`, rustc takes seconds to prove that this future is `Send`.
+    /// Puts an overlay into effect. If the file has been reloaded since the overlay was compiled, its document is
+    /// applied to the new file.
+    // This does not use `async_trait`, whose lifetime bounds make rustc take seconds to prove that the future is
+    // `Send`.
     fn publish(&self, overlay: Arc<Overlay>) -> BoxFuture<'_, Result<(), String>>;
 }
 
@@ -43,19 +45,21 @@ pub(crate) struct DynamicParts {
     pub(crate) revocations: Arc<Replicator<Revocations>>,
 }
 
+/// A node's dynamic source, with its copy of the document.
 pub(crate) struct Dynamic {
     pub(super) parts: DynamicParts,
-    /// Held from a read of the source until its result is in effect.
+    /// The node's copy of the document. The lock is held from a read of the source until its result is in effect.
     pub(super) copy: Mutex<LocalCopy>,
     /// Whether the source is the store, rather than a URL.
     pub(crate) uses_store: bool,
-    /// The admin port's. Workers only wait for it.
+    /// The runtime of the admin port, on which peer requests read the store. The workers only wait for the result.
     pub(super) runtime: Handle,
-    /// Weak, because it holds the ports, and they hold this.
+    /// The reference is weak because the publisher holds the ports, which hold this `Dynamic`.
     publisher: OnceLock<Weak<dyn Publisher>>,
     pub(crate) polls: Polls,
     joined: Notify,
     is_loaded: watch::Sender<bool>,
+    /// The error of the last poll, if it failed.
     error: parking_lot::Mutex<Option<String>>,
 }
 
@@ -81,7 +85,7 @@ impl Dynamic {
         if self.uses_store {
             self.joined.notified().await;
         }
-        while !self.start().await {
+        while !self.try_load_first().await {
             sleep(self.interval().min(STARTUP_INTERVAL)).await;
         }
     }
@@ -105,14 +109,14 @@ impl Dynamic {
         self.overlay().config.dynamic.interval.get()
     }
 
-    /// Reacts to a deletion that this node has missed as soon as its revocation arrives. Never returns.
+    /// Reacts to a tenant's deletion that this node has missed, as soon as its revocation arrives. It never returns.
     pub(crate) async fn follow_deletions(&self) {
         loop {
             let changed = self.parts.revocations.local.changed();
             let mut copy = self.copy.lock().await;
-            // The next poll repeats either, and reports its error.
+            // Errors are ignored, because the next poll repeats either step and reports its error.
             if copy.is_stale {
-                let _ = self.settle(&mut copy, None).await;
+                let _ = self.apply(&mut copy).await;
             } else if !copy.superseded(&self.revocations()).is_empty() {
                 let _ = self.sync(&mut copy).await;
             }
@@ -125,24 +129,26 @@ impl Dynamic {
         self.parts.revocations.local.current()
     }
 
-    /// Call it after joining the cluster. The store may have lost entries that only other nodes still have.
+    /// Signals that the node has joined the cluster. The first read of the store waits for this, because the store may
+    /// have lost entries that only other nodes still have.
     pub(crate) fn joined(&self) {
         self.joined.notify_one();
     }
 
     /// Waits until a document is in effect.
     pub(crate) async fn loaded(&self) {
-        // Cannot fail: `self` owns the sender.
+        // The wait cannot fail, because `self` owns the sender.
         let _ = self.is_loaded.subscribe().wait_for(|is_loaded| *is_loaded).await;
     }
 
-    /// Why the last poll failed.
+    /// Returns the error of the last poll, if it failed.
     pub(crate) fn error(&self) -> Option<String> {
         self.error.lock().clone()
     }
 
-    /// Reads the source, and returns whether the node has a document to serve with: that, or else its saved copy.
-    async fn start(&self) -> bool {
+    /// Reads the source, and returns whether a document is now in effect. If the source is unavailable, that may be the
+    /// saved copy.
+    async fn try_load_first(&self) -> bool {
         let others = if self.uses_store { peers::sync_all(&self.parts.peers).await } else { Vec::new() };
         let mut copy = self.copy.lock().await;
         let pulled = copy.pull(&self.parts.store, self.revocations()).await;
@@ -150,7 +156,7 @@ impl Dynamic {
         let result = match revision.map(|revision| peers::check_not_ahead(&others, revision)) {
             Some(Ok(())) => {
                 copy.is_current = true;
-                self.settle(&mut copy, None).await.and(pulled)
+                self.apply(&mut copy).await.and(pulled)
             }
             Some(Err(ahead)) => pulled.and(Err(ahead)),
             None => pulled,
@@ -162,16 +168,21 @@ impl Dynamic {
     /// Reads the source, and applies what has changed.
     pub(super) async fn sync(&self, copy: &mut LocalCopy) -> Result<(), String> {
         let pulled = copy.pull(&self.parts.store, self.revocations()).await;
-        let result = self.settle(copy, None).await.and(pulled);
-        // Before that, the error says why the node is not ready.
+        let result = self.apply(copy).await.and(pulled);
+        // Until the copy is current, the reported error must keep explaining why the node is not ready.
         if copy.is_current {
             self.report(&result);
         }
         result
     }
 
-    /// Puts the copy's document into effect and saves it. `overlay` is the result of [`Dynamic::compile`], if known.
-    pub(super) async fn settle(
+    /// Puts the copy's document into effect and saves it.
+    pub(super) async fn apply(&self, copy: &mut LocalCopy) -> Result<(), String> {
+        self.apply_compiled(copy, None).await
+    }
+
+    /// Does the same as [`Dynamic::apply`], but reuses `overlay` if the caller has already compiled the document.
+    pub(super) async fn apply_compiled(
         &self,
         copy: &mut LocalCopy,
         overlay: Option<Arc<Overlay>>,
@@ -183,6 +194,7 @@ impl Dynamic {
         if copy.is_stale {
             close_superseded(&mut document, &copy.superseded(&self.revocations()), self.overlay().file());
         }
+
         if self.overlay().document.as_ref() != Some(&document) {
             let overlay = match overlay {
                 Some(overlay) => overlay,
@@ -195,22 +207,26 @@ impl Dynamic {
         copy.save().await
     }
 
-    /// The overlay that would result from a document.
+    /// Returns the overlay that would result from a document, without putting it into effect.
     pub(super) async fn compile(&self, document: Arc<Document>) -> Result<Arc<Overlay>, String> {
         let running = self.overlay();
         let loader = self.parts.loader.clone();
         let compiled = spawn_blocking(move || running.with_document(document, &loader)).await;
-        compiled.map_err(|e| e.to_string())?.map(Arc::new).map_err(|e| format!("{}: {}", e.key, e.message))
+        match compiled.map_err(|e| e.to_string())? {
+            Ok(overlay) => Ok(Arc::new(overlay)),
+            Err(invalid) => Err(format!("{}: {}", invalid.key, invalid.message)),
+        }
     }
 
     pub(crate) fn overlay(&self) -> Arc<Overlay> {
         (self.parts.current_overlay)()
     }
 
-    /// Logs only a change, so that an outage takes two lines.
+    /// Records the result of a poll. Only a change is logged, so that an outage takes two lines.
     fn report(&self, result: &Result<(), String>) {
         let error = result.as_ref().err();
-        if std::mem::replace(&mut *self.error.lock(), error.cloned()).as_ref() == error {
+        let previous = std::mem::replace(&mut *self.error.lock(), error.cloned());
+        if previous.as_ref() == error {
             return;
         }
         match (error, *self.is_loaded.borrow()) {

@@ -1,8 +1,9 @@
-//! `dynamic.store`: the document as one hash in the shared store, changed only by compare-and-set.
+//! The `dynamic.store` source, which keeps the document as one hash in the shared store and changes it only by
+//! compare-and-set.
 //!
-//! A field is an entry's key, and its value `REVISION JSON`, without the JSON for a tombstone. A node merges what it reads
-//! with its own copy, and writes back what the store has lost. So neither an empty server nor a stale replica removes an
-//! entry. A copy of another document is never merged.
+//! Each field is named after an entry's key. Its value is `REVISION JSON`, without the JSON for a tombstone. A node
+//! merges what it reads with its own copy, and writes back what the store has lost, so neither an empty server nor a
+//! stale replica removes an entry. A copy of a different document is never merged.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,23 +15,28 @@ use super::discarded::Discarded;
 use crate::dynamic::{Document, EntryKey, Record};
 
 const KEY: &str = "config";
-/// A random value that identifies the document for life. Version 0.4.0 neither writes nor removes it.
+/// The field with a random value that identifies the document for life. Release 0.4.0 neither writes nor removes it.
 const ID: &str = ".id";
-/// A random value that every write replaces. Revisions would repeat after a failover.
+/// The field with a random value that every write replaces. Revisions cannot serve for that, because they would repeat
+/// after a failover.
 const VERSION: &str = ".version";
-/// The version before the last write, if [`CHANGES`] has all of that write.
+/// The field with the version before the last write.
 const PREVIOUS: &str = ".previous";
+/// The field with the records of the last write, which spare a node at the [`PREVIOUS`] version from reading the whole
+/// hash. It is empty if the write was too large or removed fields.
 const CHANGES: &str = ".changes";
 const HORIZON: &str = ".horizon";
-/// Maximum size of [`CHANGES`] in bytes. Every poll reads it.
+/// The maximum size of [`CHANGES`] in bytes. It is small because every poll reads that field.
 const MAX_CHANGES: usize = 32 << 10;
-/// Attempts to refill the store while other nodes do the same.
+/// The maximum number of attempts to refill the store while other nodes do the same.
 const MAX_REFILLS: usize = 3;
 
 pub(super) struct StoreSource {
-    /// The version at which the store had exactly this node's document. Empty for a missing hash.
+    /// The version at which the store had exactly this node's document, if that is known. A missing hash has the empty
+    /// version.
     version: Option<String>,
-    /// The document came from another source. It may fill an empty store, but is not merged into any other.
+    /// Whether this node's document came from a URL. Such a document may fill an empty store, but is not merged into
+    /// one that has a document.
     pub(super) is_foreign: bool,
     /// The [`ID`] of this node's document.
     pub(super) id: Option<String>,
@@ -54,54 +60,74 @@ impl StoreSource {
             return Ok(());
         }
         for _ in 0..MAX_REFILLS {
-            self.version = None;
-            let mut fields = store.hash(KEY).await.map_err(unavailable)?;
-            let version = fields.remove(VERSION).unwrap_or_default();
-            let id = fields.remove(ID);
-            let stored = decode(&fields)?;
-            let is_empty = version.is_empty();
-            if let Some(own) =
-                document.take_if(|own| !is_empty && !self.is_same_document(own, &stored, id.as_deref()))
-            {
-                discarded.add(own, &stored, "this node's copy is not of the store's document");
-                self.id = None;
-                self.is_foreign = false;
-            }
-            let merged = Arc::new(document.as_ref().map_or_else(|| stored.clone(), |own| own.merge(&stored)));
-            *document = Some(merged.clone());
-            let lacks_id = id.is_none() && !is_empty;
-            self.id = id.or(self.id.take());
-            if *merged == stored && !lacks_id {
-                self.version = Some(version);
-                return Ok(());
-            }
-            // Before the write, which may succeed without a response.
-            let stored = Arc::new(stored);
-            discarded.add(stored.clone(), &merged, "the store is older than this node's copy");
-            if self.commit(store, &version, &stored, &merged).await? {
-                let entries = merged.differences(&stored).count();
-                if entries > 0 {
-                    warn!(
-                        entries,
-                        "dynamic.store: the store lacked entries; restored them from this node's copy"
-                    );
-                }
+            if self.merge_and_refill(store, document, discarded).await? {
                 return Ok(());
             }
         }
         Err("dynamic.store: the store lacks entries, and keeps changing".into())
     }
 
-    /// Whether both are copies of one document. Where an ID is missing, a write that both have shows it.
+    /// Reads the whole hash, merges it into `document`, and writes back what the store lacks. Returns `false` if
+    /// another node wrote first.
+    async fn merge_and_refill(
+        &mut self,
+        store: &Store,
+        document: &mut Option<Arc<Document>>,
+        discarded: &mut Discarded,
+    ) -> Result<bool, String> {
+        self.version = None;
+        let mut fields = store.hash(KEY).await.map_err(unavailable)?;
+        let version = fields.remove(VERSION).unwrap_or_default();
+        let id = fields.remove(ID);
+        let stored = decode(&fields)?;
+        let is_empty = version.is_empty();
+
+        if !is_empty
+            && let Some(own) = document.take_if(|own| !self.is_same_document(own, &stored, id.as_deref()))
+        {
+            discarded.add(own, &stored, "this node's copy is not of the store's document");
+            self.id = None;
+            self.is_foreign = false;
+        }
+
+        let merged = Arc::new(document.as_ref().map_or_else(|| stored.clone(), |own| own.merge(&stored)));
+        *document = Some(merged.clone());
+        let lacks_id = id.is_none() && !is_empty;
+        if id.is_some() {
+            self.id = id;
+        }
+        if *merged == stored && !lacks_id {
+            self.version = Some(version);
+            return Ok(true);
+        }
+
+        // The store's copy is kept before the write, because the write may succeed without a response.
+        let stored = Arc::new(stored);
+        discarded.add(stored.clone(), &merged, "the store is older than this node's copy");
+        if !self.commit(store, &version, &stored, &merged).await? {
+            return Ok(false);
+        }
+        let entries = merged.differences(&stored).count();
+        if entries > 0 {
+            warn!(entries, "dynamic.store: the store lacked entries; restored them from this node's copy");
+        }
+        Ok(true)
+    }
+
+    /// Returns whether `own` and `stored` are copies of the same document. If an ID is missing, a record that both have
+    /// counts as proof.
     fn is_same_document(&self, own: &Document, stored: &Document, stored_id: Option<&str>) -> bool {
+        if self.is_foreign {
+            return false;
+        }
         match (self.id.as_deref(), stored_id) {
-            _ if self.is_foreign => false,
             (Some(id), Some(stored_id)) => id == stored_id,
             _ => own.records.iter().any(|(key, record)| stored.records.get(key) == Some(record)),
         }
     }
 
-    /// Returns whether the store is at most one write ahead, and applies that write.
+    /// Catches up from [`CHANGES`] if the store is at most one write ahead. Returns `false` if the whole hash must be
+    /// read instead.
     async fn follow(&mut self, store: &Store, document: &mut Arc<Document>) -> Result<bool, String> {
         let Some(known) = &self.version else { return Ok(false) };
         let fields = store.hash_fields(KEY, &[VERSION, PREVIOUS, CHANGES]).await.map_err(unavailable)?;
@@ -115,6 +141,7 @@ impl StoreSource {
         let Some(changes) = changes.and_then(|json| serde_json::from_str(&json).ok()) else {
             return Ok(false);
         };
+
         let changes = decode(&changes)?;
         let next = Arc::make_mut(document);
         next.revision = next.revision.max(changes.revision);
@@ -123,7 +150,8 @@ impl StoreSource {
         Ok(true)
     }
 
-    /// Replaces `current`, which [`StoreSource::pull`] has just returned. Returns `false` if another node wrote first.
+    /// Replaces `current`, which must be the result of the last [`StoreSource::pull`], with `next`. Returns `false` if
+    /// another node wrote first.
     pub(super) async fn push(
         &mut self,
         store: &Store,
@@ -134,6 +162,8 @@ impl StoreSource {
         self.commit(store, &version, current, next).await
     }
 
+    /// Writes the records in which `next` differs from `stored`, if the store is still at `version`. Returns whether it
+    /// was.
     async fn commit(
         &mut self,
         store: &Store,
@@ -148,17 +178,23 @@ impl StoreSource {
         let is_small =
             fields.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>() <= MAX_CHANGES;
         let only_sets = next.horizon == stored.horizon && fields.iter().all(|(_, value)| !value.is_empty());
-        let changes = (is_small && only_sets).then(|| fields.iter().cloned().collect::<HashMap<_, _>>());
-        let changes = changes.and_then(|changes| serde_json::to_string(&changes).ok());
+        let changes = if is_small && only_sets {
+            let by_key: HashMap<_, _> = fields.iter().cloned().collect();
+            serde_json::to_string(&by_key).unwrap_or_default()
+        } else {
+            String::new()
+        };
+
         let next_version = hex::encode(rand::random::<[u8; 16]>());
         let id = self.id.clone().unwrap_or_else(|| next_version.clone());
         fields.extend([
             (ID, id.clone()),
             (VERSION, next_version.clone()),
             (PREVIOUS, version.to_owned()),
-            (CHANGES, changes.unwrap_or_default()),
+            (CHANGES, changes),
             (HORIZON, next.horizon.to_string()),
         ]);
+
         let is_written = store.update_hash(KEY, (VERSION, version), &fields).await.map_err(unavailable)?;
         if is_written {
             self.version = Some(next_version);
@@ -177,11 +213,12 @@ fn encode(Record { revision, json }: &Record) -> String {
     format!("{revision} {}", json.as_deref().unwrap_or_default())
 }
 
-/// Ignores fields that are not entries, since a later version may add some.
+/// Decodes the fields of the hash. Fields that are not entries are ignored, since a later version may add some.
 fn decode(fields: &HashMap<String, String>) -> Result<Document, String> {
     let horizon = fields.get(HORIZON).and_then(|horizon| horizon.parse().ok()).unwrap_or_default();
     let mut document = Document { horizon, ..Document::default() };
-    for (key, value) in fields.iter().filter_map(|(key, value)| Some((EntryKey::parse(key)?, value))) {
+    for (key, value) in fields {
+        let Some(key) = EntryKey::parse(key) else { continue };
         let parts = value.split_once(' ').and_then(|(revision, json)| Some((revision.parse().ok()?, json)));
         let (revision, json) = parts.ok_or_else(|| {
             format!("dynamic.store: the field {key} of the hash `{KEY}` was not written by a node; delete the hash")

@@ -1,4 +1,5 @@
-//! Writes that delete a tenant, or give the ID of a deleted one to a successor, who must inherit nothing.
+//! The rules for writes that delete a tenant, or give the ID of a deleted tenant to a successor. A successor must
+//! inherit nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,9 +19,10 @@ use crate::replicated::revocation::unix_time;
 pub(super) struct Successors(BTreeMap<TenantId, Predecessor>);
 
 struct Predecessor {
-    /// `None` if the document was restored from an export, which has no tombstones.
+    /// The revision up to which the entries under the ID are the predecessor's. It is `None` if the document was
+    /// restored from an export, which has no tombstones.
     tombstone: Option<u64>,
-    /// In Unix seconds. `None` if its tokens are valid again.
+    /// The time at which the predecessor's tokens were revoked, in Unix seconds, or `None` if they are valid again.
     revoked_at: Option<u64>,
 }
 
@@ -31,18 +33,25 @@ impl Successors {
             let id = key.tenant_id()?;
             let tombstone = current.orphaned_at(&id);
             let revoked_at = revocations.deleted_at(&id);
-            tombstone.or(revoked_at).map(|_| (id, Predecessor { tombstone, revoked_at }))
+            if tombstone.is_none() && revoked_at.is_none() {
+                return None;
+            }
+            Some((id, Predecessor { tombstone, revoked_at }))
         });
         Successors(successors.collect())
     }
 
-    /// They must not get their predecessors' hosts and secrets, unless the write names those entries.
+    /// Checks that no successor gets the hosts and secrets in its predecessor's entries, unless the write names those
+    /// entries.
     pub(super) fn check_no_inheritance(
         &self,
         current: &Document,
         edits: &Edits,
     ) -> Result<(), Vec<EntryError>> {
-        let left = current.records.iter().take_while(|_| !self.0.is_empty()).filter_map(|(key, record)| {
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let left = current.records.iter().filter_map(|(key, record)| {
             let id = key.endpoint_tenant()?;
             let is_left = self.0.get(&id)?.tombstone.is_none_or(|deleted| record.revision <= deleted)
                 && record.json.as_deref()? != "{}"
@@ -67,7 +76,8 @@ impl Successors {
         })
     }
 
-    /// Waits for the end of the second of a deletion. `iat` has whole seconds, and the next token must be valid.
+    /// Waits until the second in which a predecessor was deleted is over. A token's `iat` has whole seconds, so a
+    /// successor's token from the same second would be refused.
     pub(super) async fn wait_for_new_tokens(&self) {
         let now = unix_time();
         if self.0.values().any(|predecessor| predecessor.revoked_at == Some(now.as_secs())) {
@@ -76,10 +86,13 @@ impl Successors {
     }
 }
 
-/// Closes the endpoints' entries of these tenants, except those that `edits` names. The other owner may be the same
-/// customer, so deleting them could lose its guards.
+/// Closes the endpoint entries of `tenants`, except for those that `edits` names. They are not deleted, because the
+/// other owner may be the same customer, who would then lose their guards.
 pub(crate) fn close_inherited(edits: &mut Edits, current: &Document, tenants: &BTreeSet<TenantId>) {
-    for (key, json) in current.entries().take_while(|_| !tenants.is_empty()) {
+    if tenants.is_empty() {
+        return;
+    }
+    for (key, json) in current.entries() {
         if key.endpoint_tenant().is_some_and(|id| tenants.contains(&id))
             && let Some(closed) = as_inherited(json)
         {
@@ -88,8 +101,11 @@ pub(crate) fn close_inherited(edits: &mut Edits, current: &Document, tenants: &B
     }
 }
 
-/// Closes the entries in an export that a deleted tenant has left, if its ID is in use again. Those that would replace
-/// an entry leave it as it is, and are returned. `has_successor` also gets whether a stored tenant keeps the ID.
+/// Closes the entries of an export that a deleted tenant has left, if its ID is in use again. An entry that would
+/// replace a stored one is dropped instead, and its key is returned.
+///
+/// `has_successor` decides whether an ID is in use again. Its second argument is whether the store has a tenant with
+/// that ID that `edits` leaves alone.
 pub(crate) fn close_orphans(
     edits: &mut Edits,
     current: &Document,
@@ -113,7 +129,7 @@ pub(crate) fn close_orphans(
     dropped
 }
 
-/// `None` if the entry has nothing to inherit.
+/// Returns the entry with the [`INHERITED`] mark, or `None` if it has nothing to inherit.
 fn as_inherited(json: &str) -> Option<Arc<str>> {
     if json == "{}" { None } else { with_mark(json) }
 }
@@ -124,8 +140,8 @@ fn with_mark(json: &str) -> Option<Arc<str>> {
     Some(canonical(entry.into()))
 }
 
-/// Closes the tenants that have lost their owner since an outdated document. Routes name only the ID, so a node that
-/// went on with the entry would connect one owner's clients with the other's agents.
+/// Closes the tenants of an outdated document that have since lost their owner. Routes name only the ID, so a node that
+/// kept using the entry would connect one owner's clients with the other's agents.
 pub(super) fn close_superseded(document: &mut Arc<Document>, tenants: &BTreeSet<TenantId>, file: &Config) {
     for id in tenants.iter().filter(|id| !is_in_file(id, file)) {
         if let Some(record) = Arc::make_mut(document).records.get_mut(&EntryKey::tenant(id.as_str())) {
@@ -148,7 +164,7 @@ pub(crate) fn is_in_file(id: &TenantId, file: &Config) -> bool {
         || file.upstream.tenants.iter().any(|tenant| tenant.id == id.as_str())
 }
 
-/// What the latest write of a document withdraws. A tenant that the file has is not deleted.
+/// Returns a warning for each tenant that the latest write has deleted. A tenant that the file also has is not deleted.
 pub(super) fn deletion_warnings(document: &Document, file: &Config) -> impl Iterator<Item = String> {
     let deleted = document
         .deleted_tenants()
@@ -161,7 +177,7 @@ pub(super) fn deletion_warnings(document: &Document, file: &Config) -> impl Iter
     })
 }
 
-/// Names the written tenants that a failed restore still blocks.
+/// Returns a warning for each written tenant that a failed restore still blocks.
 pub(super) fn pending_warnings(
     keys: &[EntryKey],
     document: &Document,

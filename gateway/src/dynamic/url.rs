@@ -1,4 +1,4 @@
-//! `dynamic.url`: a document that an HTTP server provides.
+//! The `dynamic.url` source, which polls an HTTP server for the document.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(super) struct UrlSource {
     token_file: Option<PathBuf>,
     client: HttpClient,
     etag: Option<HeaderValue>,
-    /// The hash of the last body, and the result of reading it.
+    /// The hash of the last body and the result of parsing it, so that an unchanged body is not parsed again.
     last: Option<(Vec<u8>, Result<(), String>)>,
 }
 
@@ -42,7 +42,7 @@ impl UrlSource {
         })
     }
 
-    /// Replaces `document` with the server's. On an error it stays as it is.
+    /// Replaces `document` with the server's document. After an error, `document` is unchanged.
     pub(super) async fn pull(&mut self, document: &mut Option<Arc<Document>>) -> Result<(), String> {
         let response = self.fetch().await.map_err(|error| format!("dynamic.url: {error}"))?;
         if let Some(response) = response {
@@ -51,24 +51,33 @@ impl UrlSource {
             if self.last.as_ref().is_none_or(|(last, _)| *last != hash) {
                 let current = document.clone().unwrap_or_default();
                 let read = spawn_blocking(move || replace(current, response.body())).await;
-                let result = read.map_err(|e| e.to_string())?.map(|next| *document = Some(next));
-                self.last = Some((hash, result.map_err(|error| format!("dynamic.url: {error}"))));
+                let result = match read.map_err(|e| e.to_string())? {
+                    Ok(next) => {
+                        *document = Some(next);
+                        Ok(())
+                    }
+                    Err(error) => Err(format!("dynamic.url: {error}")),
+                };
+                self.last = Some((hash, result));
             }
             self.etag = etag;
         }
         self.last.as_ref().map_or(Ok(()), |(_, result)| result.clone())
     }
 
-    /// Returns `None` if the document is not modified.
+    /// Requests the document. Returns `None` if it has not been modified.
     async fn fetch(&self) -> Result<Option<Response<Bytes>>, String> {
         let mut request = Request::new(Bytes::new());
         request.uri_mut().clone_from(&self.url);
         request.headers_mut().insert(header::ACCEPT, ACCEPT);
-        request.headers_mut().extend(self.etag.clone().map(|etag| (header::IF_NONE_MATCH, etag)));
+        if let Some(etag) = &self.etag {
+            request.headers_mut().insert(header::IF_NONE_MATCH, etag.clone());
+        }
         if let Some(path) = self.token_file.clone() {
             let bearer = spawn_blocking(move || read_token(&path)).await.map_err(|e| e.to_string())??;
             request.headers_mut().insert(header::AUTHORIZATION, bearer);
         }
+
         let response = self.client.send(request).await.map_err(|e| e.to_string())?;
         match response.status() {
             StatusCode::OK => Ok(Some(response)),
@@ -84,17 +93,20 @@ fn read_token(path: &std::path::Path) -> Result<HeaderValue, String> {
     bearer(&token).map_err(invalid)
 }
 
-/// NGINX and Apache derive an ETag from a file's size and its modification time in seconds. Within that second, the file
-/// can change again under the same tag (RFC 9110, section 8.8.2.2).
+/// Returns the response's ETag, unless the file was modified in the second of the response. NGINX and Apache derive an
+/// ETag from a file's size and its modification time in seconds, so within that second the file can change again under
+/// the same tag (RFC 9110, section 8.8.2.2).
 fn usable_etag(response: &Response<Bytes>) -> Option<HeaderValue> {
-    let [etag, modified, date] =
-        [header::ETAG, header::LAST_MODIFIED, header::DATE].map(|name| response.headers().get(name));
-    if modified.is_some() && modified == date {
+    let headers = response.headers();
+    if let Some(modified) = headers.get(header::LAST_MODIFIED)
+        && headers.get(header::DATE) == Some(modified)
+    {
         return None;
     }
-    etag.cloned()
+    headers.get(header::ETAG).cloned()
 }
 
+/// Returns `current` edited to have exactly the entries in `text`.
 fn replace(current: Arc<Document>, text: &[u8]) -> Result<Arc<Document>, String> {
     let mut edits = parse_document(text)?;
     current.delete_others(&mut edits);

@@ -251,8 +251,10 @@ async fn subject(headers: &HeaderMap, state: &State) -> Option<String> {
 async fn announce(Written { revision, changes, .. }: &Written, headers: &HeaderMap, state: &State) {
     let subject = subject(headers, state).await;
     info!(revision, changes = changes.len(), subject, "configuration changed by admin command");
-    let listed =
-        changes.iter().take(MAX_LISTED).map(|Change { entry, action, .. }| (entry.to_string(), *action));
+    let listed = changes
+        .iter()
+        .take(MAX_LISTED)
+        .map(|Change { entry, action, .. }| (entry.to_string(), action.as_str()));
     let more_changes = changes.len().saturating_sub(MAX_LISTED);
     state.events.publish(Event::ConfigChanged {
         revision: revision.clone(),

@@ -4,14 +4,16 @@
 use std::sync::Arc;
 
 use piko_units::Invalid;
+use piko_wire::EndpointKey;
 
 use super::claims::{Address, CLOSED, CLOSED_TENANT, Claim};
 use super::state::{EntryError, Overlay};
 use crate::config::{Config, EndpointConfig, normal_domain};
 use crate::dynamic::document::EntryKey;
 use crate::names::{Conflict, Owners, Resource, Source};
+use crate::replicated::reservations::ReservationTable;
 
-/// Maximum public ports of all entries. Each holds a file descriptor on every node.
+/// The maximum number of public ports of all entries. Each one holds a file descriptor on every node.
 const MAX_PORTS: usize = 1000;
 
 impl Overlay {
@@ -26,6 +28,7 @@ impl Overlay {
         if !config.proxy.domains.is_empty() {
             table.add_patterns(self.endpoints.keys().map(EntryKey::name));
         }
+
         let mut free_ports = MAX_PORTS.saturating_sub(table.ports().count());
         for same in claims.chunk_by(|a, b| a.address == b.address) {
             let first = same[0];
@@ -38,6 +41,7 @@ impl Overlay {
                     self.contest(claim, holder.as_ref().unwrap_or(rival));
                 }
             }
+
             let owner = if is_contested { &*CLOSED } else { &first.owner };
             match &first.address {
                 Address::Host(host) => table.configure(&Resource::Host(host.clone()), owner),
@@ -57,15 +61,7 @@ impl Overlay {
                     config.proxy.endpoints.insert(first.entry.name().to_owned(), entry);
                 }
                 Address::Domain(domain) => {
-                    let named = table.named(domain, None).map(|name| EntryKey::endpoint(&name));
-                    let is_foreign =
-                        table.domain(domain).is_some_and(|(_, outer)| outer != owner.tenant.as_ref());
-                    if let Some(named) =
-                        named.filter(|named| is_foreign && self.endpoints.contains_key(named))
-                    {
-                        self.contest(first, &named);
-                        table.configure(&Resource::Host(domain.clone()), &CLOSED);
-                    }
+                    self.contest_named_endpoint(first, domain, owner, &mut table);
                     table.add_domain(domain, owner.tenant.clone());
                     if owner.tenant == CLOSED.tenant {
                         close_domain(domain, same, config);
@@ -74,6 +70,24 @@ impl Overlay {
             }
         }
         self.hosts = Arc::new(table);
+    }
+
+    /// Closes the host `domain` if its name, under another tenant's domain, selects an endpoint that has a dynamic
+    /// entry. `owner` is about to get the domain through `claim`.
+    fn contest_named_endpoint(
+        &mut self,
+        claim: &Claim,
+        domain: &Arc<str>,
+        owner: &EndpointKey,
+        table: &mut ReservationTable,
+    ) {
+        let Some(name) = table.named(domain, None) else { return };
+        let named = EntryKey::endpoint(&name);
+        let is_foreign = table.domain(domain).is_some_and(|(_, outer)| outer != owner.tenant.as_ref());
+        if is_foreign && self.endpoints.contains_key(&named) {
+            self.contest(claim, &named);
+            table.configure(&Resource::Host(domain.clone()), &CLOSED);
+        }
     }
 
     /// Reports a contested address for both entries.
@@ -96,12 +110,14 @@ impl Overlay {
         }
     }
 
+    /// Records an entry's error, unless it already has one.
     fn report(&mut self, key: &EntryKey, invalid: &Invalid) {
         self.errors.entry(key.clone()).or_insert_with(|| EntryError::invalid(invalid));
     }
 }
 
-/// The entry that keeps a claim from its address. Conflicts with the file have been refused before.
+/// Returns the entry that keeps a claim from its address, if there is one. Claims that conflict with the file have
+/// already been refused.
 fn holder(claim: &Claim, owners: &Owners) -> Option<EntryKey> {
     Some(match owners.conflict(claim.name(), claim.owner.tenant.as_ref(), Source::Document)? {
         Conflict::UnderWildcard(_, above) => EntryKey::endpoint(&above.endpoint.to_string()),
@@ -110,6 +126,7 @@ fn holder(claim: &Claim, owners: &Owners) -> Option<EntryKey> {
     })
 }
 
+/// Moves a domain from the tenants that claim it to [`CLOSED_TENANT`].
 fn close_domain(domain: &str, claims: &[&Claim], config: &mut Config) {
     let tenants = &mut config.proxy.tenants;
     for claim in claims {

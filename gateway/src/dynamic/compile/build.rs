@@ -18,14 +18,15 @@ use crate::config::{Config, ProxyTenantConfig};
 use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
 
-/// A key that no token is signed with. Without any, a closed tenant would be open to the shared key.
+/// A key that no token is signed with, for tenants whose entry is invalid. A tenant without any key would be open to
+/// tokens of the shared key.
 pub(crate) static UNKNOWN_KEY: LazyLock<AuthConfig> = LazyLock::new(|| AuthConfig {
     hmac_secret_key: hex::encode(rand::random::<[u8; 32]>()).into(),
     ..AuthConfig::default()
 });
 
 impl Overlay {
-    /// The file alone. If it has a dynamic source, every endpoint is closed.
+    /// Compiles the file alone. If the file has a dynamic source, every endpoint is closed until its document arrives.
     pub(crate) fn at_start(file: Arc<Config>) -> Result<Overlay, Invalid> {
         let document = (!file.dynamic.is_enabled()).then(Arc::default);
         Overlay::new(file, document, &PolicyLoader::detached())
@@ -40,7 +41,7 @@ impl Overlay {
         compile(Arc::new(Scope::new(file)), document, loader, None)
     }
 
-    /// The same file with another document. Unchanged entries are not compiled again, and keep their state.
+    /// Compiles the same file with another document. Unchanged entries are not compiled again, and keep their state.
     pub(crate) fn with_document(
         &self,
         document: Arc<Document>,
@@ -50,7 +51,7 @@ impl Overlay {
     }
 }
 
-/// `cache` saves work, and has no effect on any decision.
+/// Compiles an overlay, reusing the checked entries of `cache`. The cache only saves work, and affects no decision.
 fn compile(
     scope: Arc<Scope>,
     document: Option<Arc<Document>>,
@@ -63,6 +64,7 @@ fn compile(
     };
     let mut config = Config::clone(&scope.file);
     let file = scope.file.address_claims()?;
+
     let mut tenants = Vec::new();
     let mut endpoints = Vec::new();
     for (key, json) in document.entries() {
@@ -78,6 +80,7 @@ fn compile(
     }
     overlay.tenants = tenants.iter().cloned().collect();
     overlay.endpoints = endpoints.iter().cloned().collect();
+
     let mut claims = Vec::new();
     for (key, checked) in &tenants {
         overlay.add_tenant(key, checked, &mut config);
@@ -89,20 +92,21 @@ fn compile(
     overlay.close_loops(&endpoints);
     let may_be_contested = !claims.is_empty();
     overlay.assign(claims, &mut config);
+
     let served = endpoints.iter().filter(|(key, _)| !overlay.closed.contains_key(key.name()));
     overlay.policies =
         served.filter_map(|(_, checked)| Some(checked.result.as_ref().ok()?.compiled.clone())).collect();
     if !overlay.errors.is_empty() || may_be_contested {
-        overlay
-            .closed
-            .insert(format!("{CLOSED_TENANT}/*"), "the address is contested, or its entry is invalid".into());
+        let reason = "the address is contested, or its entry is invalid";
+        overlay.closed.insert(format!("{CLOSED_TENANT}/*"), reason.into());
     }
-    overlay
-        .policies
-        .extend(overlay.closed.iter().map(|(pattern, reason)| DynamicEntry::closed(pattern, reason)));
+    for (pattern, reason) in &overlay.closed {
+        overlay.policies.push(DynamicEntry::closed(pattern, reason));
+    }
     Ok(Overlay { config: Arc::new(config), ..overlay })
 }
 
+/// Returns the entry's result in `known` if its JSON is unchanged, and otherwise runs `check`.
 fn cached<T>(
     known: Option<&HashMap<EntryKey, Arc<Checked<T>>>>,
     key: &EntryKey,
@@ -114,6 +118,7 @@ fn cached<T>(
 }
 
 impl Overlay {
+    /// Adds the sections of a tenant that the file lacks. An invalid tenant is closed, but keeps its domains.
     fn add_tenant(&mut self, key: &EntryKey, checked: &Checked<TenantEntry>, config: &mut Config) {
         let id = key.name();
         let scope = self.scope.clone();
@@ -125,6 +130,7 @@ impl Overlay {
         {
             self.errors.insert(key.clone(), EntryError::in_file(&format!("{part}.tenants.{id}")));
         }
+
         let (clients, agents) = match checked.result.clone() {
             Ok(entry) => (entry.proxy, entry.upstream.map(|agents| agents.auth)),
             Err(invalid) => {
@@ -133,12 +139,11 @@ impl Overlay {
                     Address::Domain(domain) => Some(domain.to_string()),
                     _ => None,
                 });
-                (
-                    Some(ProxyTenantConfig { domains: domains.collect(), auth: UNKNOWN_KEY.clone() }),
-                    Some(UNKNOWN_KEY.clone()),
-                )
+                let clients = ProxyTenantConfig { domains: domains.collect(), auth: UNKNOWN_KEY.clone() };
+                (Some(clients), Some(UNKNOWN_KEY.clone()))
             }
         };
+
         let Ok(tenant) = id.parse::<TenantId>() else { return };
         if let Some(clients) = clients
             && !scope.has_tenant("proxy", id)
@@ -152,7 +157,8 @@ impl Overlay {
         }
     }
 
-    /// Runs the checks that depend on the entry's own tenant.
+    /// Runs the checks that depend on the entry's own tenant, and adds the permitted claims to `claims`. An entry that
+    /// fails a check is closed.
     fn add_endpoint<'c>(
         &mut self,
         key: &EntryKey,
@@ -165,13 +171,14 @@ impl Overlay {
         let has_keys = || {
             id.and_then(|id| config.proxy.tenants.get(id)).is_some_and(|tenant| tenant.auth.is_enabled())
                 || self.file().proxy.requires_tokens()
-                || spans_tenants(name) && config.proxy.requires_tokens()
+                || (spans_tenants(name) && config.proxy.requires_tokens())
         };
         let mut error = match &checked.result {
             Ok(Endpoint { without_keys: Some(invalid), .. }) if !has_keys() => Some(invalid.clone()),
             Ok(_) => None,
             Err(invalid) => Some(invalid.clone()),
         };
+
         let tenant = id.and_then(|id| self.tenants.get(&EntryKey::tenant(id)));
         for claim in &checked.claims {
             match self.scope.check_host(claim, tenant.map(|tenant| &tenant.claims[..]).unwrap_or_default()) {
@@ -179,6 +186,7 @@ impl Overlay {
                 Err(invalid) => error = error.or(Some(invalid)),
             }
         }
+
         if let Some(invalid) = error {
             self.close(key, &invalid);
         } else if let Some(mode) = checked.result.as_ref().ok().and_then(|entry| entry.config.tls)
@@ -188,7 +196,7 @@ impl Overlay {
         }
     }
 
-    /// Closes the last dynamic entry of each loop, and not those that only lead into it.
+    /// Closes the last dynamic entry of each routing loop. Entries that only lead into a loop stay open.
     fn close_loops(&mut self, endpoints: &[(EntryKey, Arc<Checked<Endpoint>>)]) {
         let file = self.file().clone();
         let dynamic = endpoints
@@ -206,10 +214,13 @@ impl Overlay {
         }
     }
 
+    /// Records an entry's error, and closes the endpoints that the entry is meant for.
     fn close(&mut self, key: &EntryKey, invalid: &Invalid) {
         let pattern = self.pattern_of(key);
         self.errors
             .insert(key.clone(), EntryError { closed: pattern.is_some(), ..EntryError::invalid(invalid) });
-        self.closed.extend(pattern.map(|pattern| (pattern, format!("{key} is invalid"))));
+        if let Some(pattern) = pattern {
+            self.closed.insert(pattern, format!("{key} is invalid"));
+        }
     }
 }

@@ -9,6 +9,7 @@ use crate::names::{Name, PublicPort};
 
 /// The tenant that holds closed addresses, so that they fall neither to a wildcard nor to an agent. It serves nothing.
 pub(super) const CLOSED_TENANT: &str = "~closed";
+/// The endpoint of [`CLOSED_TENANT`] that owns closed hosts and ports.
 pub(super) static CLOSED: LazyLock<EndpointKey> =
     LazyLock::new(|| format!("{CLOSED_TENANT}/address").parse().expect("a valid name"));
 
@@ -22,7 +23,7 @@ pub(super) enum Address {
 pub(super) struct Claim {
     pub(super) address: Address,
     pub(super) entry: EntryKey,
-    /// Of a domain's owner, only the tenant counts.
+    /// The endpoint that gets the address. For a domain, only its tenant matters.
     pub(super) owner: EndpointKey,
 }
 
@@ -37,7 +38,7 @@ impl Claim {
 }
 
 impl Address {
-    /// Sorts a domain or wildcard before the names that it contains.
+    /// Returns a sort key that puts a domain or wildcard before the names that it contains.
     pub(super) fn depth(&self) -> (usize, bool) {
         match self {
             Address::Domain(name) | Address::Host(name) => (name.len(), !name.starts_with('*')),

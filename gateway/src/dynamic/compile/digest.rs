@@ -1,7 +1,7 @@
 //! A digest of everything that decides who reaches an endpoint. Nodes whose digests differ have drifted apart.
 
 use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use ring::digest::{Context, SHA256, digest};
@@ -13,7 +13,8 @@ use crate::dynamic::document::Document;
 
 /// The part of the digest that changes only with a reload.
 pub(super) struct FileDigest {
-    /// The hashes of password and CA files as they were loaded. Their paths may differ between nodes.
+    /// The hashes of password and CA files as they were loaded. They stand in for the paths, which may differ between
+    /// nodes.
     contents: HashMap<PathBuf, String>,
     computed: OnceLock<Vec<u8>>,
 }
@@ -22,27 +23,24 @@ impl FileDigest {
     pub(super) fn read(file: &Config) -> FileDigest {
         let mut contents = HashMap::new();
         for path in file.proxy.endpoints.values().flat_map(EndpointConfig::auth_methods).filter_map(path_of) {
-            // A pipe can be read only once, by the policy.
-            let read = || path.is_file().then(|| std::fs::read(path).ok()).flatten().unwrap_or_default();
-            contents.entry(path.clone()).or_insert_with(|| hex::encode(digest(&SHA256, &read())));
+            contents.entry(path.clone()).or_insert_with(|| hash_contents(path));
         }
         FileDigest { contents, computed: OnceLock::new() }
     }
 
-    /// 48 bits, which a metric holds exactly. Secrets count only with a `key` from the cluster secret, so that the
-    /// digest cannot confirm a guess.
+    /// Returns the digest of the file together with a document. It has 48 bits, which a metric holds exactly. Secrets
+    /// are included only with a `key` from the cluster secret, so that the digest cannot confirm a guess.
     pub(super) fn with(&self, file: &Config, document: Option<&Document>, key: Option<&[u8; 32]>) -> u64 {
         let of_file = self.computed.get_or_init(|| self.of_file(file, key.is_some()));
         let key = hmac::Key::new(hmac::HMAC_SHA256, key.unwrap_or(&[0; 32]));
-        truncate(
-            hmac::sign(&key, &[of_file, &document.map(of_document).unwrap_or_default()[..]].concat())
-                .as_ref(),
-        )
+        let of_document = document.map(of_document).unwrap_or_default();
+        let tag = hmac::sign(&key, &[&of_file[..], &of_document[..]].concat());
+        truncate(tag.as_ref())
     }
 
-    fn of_file(&self, file: &Config, with_secrets: bool) -> Vec<u8> {
-        let Config { proxy, upstream, dynamic, .. } = file;
-        let mut endpoints = proxy.endpoints.clone();
+    /// Returns `proxy.endpoints` with the path of each password and CA file replaced by the hash of its contents.
+    fn endpoints_without_paths(&self, file: &Config) -> BTreeMap<String, EndpointConfig> {
+        let mut endpoints = file.proxy.endpoints.clone();
         let methods =
             endpoints.values_mut().filter_map(|entry| entry.access.as_mut()?.any_of.as_mut()).flatten();
         for AuthMethodConfig { basic_auth, client_cert, .. } in methods {
@@ -51,6 +49,12 @@ impl FileDigest {
                 *path = self.contents.get(path).cloned().unwrap_or_default().into();
             }
         }
+        endpoints
+    }
+
+    fn of_file(&self, file: &Config, with_secrets: bool) -> Vec<u8> {
+        let Config { proxy, upstream, dynamic, .. } = file;
+        let endpoints = self.endpoints_without_paths(file);
         let agents: BTreeMap<_, _> =
             upstream.tenants.iter().map(|tenant| (&tenant.id, &tenant.auth)).collect();
         let tenants = proxy.tenants.values().map(|tenant| &tenant.auth).chain(agents.values().copied());
@@ -61,6 +65,7 @@ impl FileDigest {
         let plugins = plugins.map(|plugin| {
             json!([plugin.name, plugin.sha256, plugin.endpoints, plugin.on_error, plugin.config])
         });
+
         let mut all = json!([
             [endpoints],
             [proxy.auth, proxy.tenants, proxy.logins, upstream.auth, agents],
@@ -69,17 +74,24 @@ impl FileDigest {
             secrets,
             plugins.collect::<Vec<_>>(),
         ]);
-        // Only if set, so that most digests equal those of release 0.4.0.
+        // These keys are included only if they are set, so that most digests equal those of release 0.4.0.
         if proxy.port_hosts || proxy.ports.range().is_some() {
             all = json!([all, proxy.port_hosts, proxy.ports.range()]);
         }
-        // A later version's new keys are unset in most files.
+        // Unset keys are left out, so that a later version's new keys do not change the digest of most files.
         prune(&mut all);
         all.sort_all_objects();
         digest(&SHA256, all.to_string().as_bytes()).as_ref().to_vec()
     }
 }
 
+/// Hashes a regular file. Anything else counts as empty, because a pipe can be read only once, by the policy.
+fn hash_contents(path: &Path) -> String {
+    let contents = if path.is_file() { std::fs::read(path).unwrap_or_default() } else { Vec::new() };
+    hex::encode(digest(&SHA256, &contents))
+}
+
+/// Removes every field that is null, at any depth.
 fn prune(value: &mut serde_json::Value) {
     if let Some(fields) = value.as_object_mut() {
         fields.retain(|_, value| !value.is_null());
@@ -102,7 +114,7 @@ fn path_of(method: &AuthMethodConfig) -> Option<&PathBuf> {
         .or(method.client_cert.as_ref().map(|method| &method.ca_file))
 }
 
-/// Of the entries, whatever their revisions.
+/// Hashes the entries of a document, without their revisions.
 pub(super) fn of_document(document: &Document) -> Vec<u8> {
     let mut hash = Context::new(&SHA256);
     for (key, json) in document.entries() {
@@ -113,6 +125,7 @@ pub(super) fn of_document(document: &Document) -> Vec<u8> {
     hash.finish().as_ref().to_vec()
 }
 
+/// Returns the first 48 bits of a hash.
 pub(super) fn truncate(hash: &[u8]) -> u64 {
     hash.iter().take(6).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }

@@ -1,7 +1,10 @@
-//! The configuration file together with the document from a dynamic source. Nothing here waits for I/O.
+//! The compilation of the configuration file and the dynamic document into an [`Overlay`]. Nothing here waits for I/O.
 //!
-//! The result is a pure function of the two: neither revisions nor earlier documents count. The file wins a conflict. An
-//! invalid entry closes its own endpoints, a contested address is closed, and everything else applies.
+//! The result is a pure function of those two inputs: neither revisions nor earlier documents affect it. The file wins
+//! a conflict. An invalid entry closes its own endpoints, a contested address is closed, and everything else applies.
+//!
+//! Start with `build`. It checks each `entry` against the `scope` that the file allows, and `assign` then gives owners
+//! to the entries' `claims`. `state` defines the overlay, `digest` hashes it, and `weakened` compares two overlays.
 
 mod assign;
 mod build;

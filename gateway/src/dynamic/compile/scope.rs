@@ -1,4 +1,5 @@
-//! What the file lets dynamic entries do. They cannot open what it closes, or take its traffic.
+//! The limits that the configuration file puts on dynamic entries. They cannot open what the file closes, or take its
+//! traffic.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,16 +17,22 @@ use crate::config::{Config, EndpointConfig, EndpointProtocol};
 use crate::names::{Conflict, Name, Source, parent_domains};
 use crate::replicated::reservations::ReservationTable;
 
+const NOT_ALLOWED: &str = "is not in the nodes' dynamic.allowed_endpoints";
+
+/// The configuration file, indexed for the checks of dynamic entries. All names and patterns in it are folded with
+/// [`fold_name`].
 pub(super) struct Scope {
     pub(super) file: Arc<Config>,
     pub(super) digest: FileDigest,
-    /// The patterns of the file's entries and plugins. Like all names here, they are folded.
+    /// The patterns of the file's entries and plugins.
     guarded: PatternMap<()>,
+    /// The patterns of the file's entries that are `internal`.
     internal: PatternMap<()>,
     /// The patterns of `internal` without their tenants.
     internal_anywhere: PatternMap<()>,
     allowed_endpoints: PatternMap<()>,
     required: PatternMap<()>,
+    /// The names of the file's entries.
     names: HashSet<String>,
     /// The file's domains, hosts and ports.
     pub(super) hosts: Arc<ReservationTable>,
@@ -33,12 +40,13 @@ pub(super) struct Scope {
 
 impl Scope {
     pub(super) fn new(file: Arc<Config>) -> Scope {
-        // A file without a source costs nothing.
+        // The entries are indexed only if there is a dynamic source, so that other files cost nothing.
         let endpoints =
             if file.dynamic.is_enabled() { file.proxy.endpoints.iter() } else { Default::default() };
         let names = endpoints.clone().map(|(name, _)| name.as_str());
         let plugins = file.plugins.iter().flat_map(|plugin| &plugin.endpoints).map(String::as_str);
         let internal = endpoints.filter(|(_, entry)| entry.internal).map(|(name, _)| name.as_str());
+
         let mut hosts = ReservationTable::configured(&file.proxy);
         if !file.upstream.tenants.is_empty() {
             hosts.set_has_tenants();
@@ -46,6 +54,7 @@ impl Scope {
         if !file.proxy.domains.is_empty() {
             hosts.add_patterns(file.proxy.endpoints.keys().map(String::as_str).chain(plugins.clone()));
         }
+
         Scope {
             digest: FileDigest::read(&file),
             guarded: patterns(names.clone().chain(plugins)),
@@ -59,7 +68,7 @@ impl Scope {
         }
     }
 
-    /// `part` is `proxy` or `upstream`.
+    /// Returns whether the file has the tenant in `PART.tenants`, where `part` is `proxy` or `upstream`.
     pub(super) fn has_tenant(&self, part: &str, id: &str) -> bool {
         match part {
             "proxy" => self.file.proxy.tenants.contains_key(id),
@@ -68,13 +77,28 @@ impl Scope {
         }
     }
 
+    /// Returns whether `dynamic.required` covers an endpoint.
     pub(super) fn requires(&self, name: &str) -> bool {
         matches(&self.required, name)
     }
 
-    /// The key of an error is relative to the entry.
+    /// Checks that the file allows a dynamic entry. The key of an error is relative to the entry.
     pub(super) fn check_endpoint(&self, name: &str, entry: &EndpointConfig) -> Result<(), Invalid> {
-        const NOT_ALLOWED: &str = "is not in the nodes' dynamic.allowed_endpoints";
+        self.check_forward_auth(entry)?;
+        plugin_methods::check_entry(name, entry, &self.file.plugins, EntrySource::Dynamic)?;
+        self.check_routes(name, entry)?;
+
+        let is_pattern = name.contains(['*', '?']);
+        let allows_tcp = matches!(entry.protocol, Some(EndpointProtocol::Tcp | EndpointProtocol::Any));
+        if allows_tcp && (is_pattern || matches(&self.guarded, name)) {
+            let message = "could let TCP clients bypass the file's policies and plugins; set it in the file";
+            return Err(Invalid::new("protocol", message));
+        }
+        Ok(())
+    }
+
+    /// Checks that `forward_auth` calls only the URLs and endpoints that the file allows.
+    fn check_forward_auth(&self, entry: &EndpointConfig) -> Result<(), Invalid> {
         for (i, method) in entry.auth_methods().enumerate() {
             let Some(service) = &method.forward_auth else { continue };
             let key = |name| format!("access.any_of[{i}].forward_auth.{name}");
@@ -85,13 +109,16 @@ impl Scope {
                 return Err(Invalid::new(key("endpoint"), NOT_ALLOWED));
             }
         }
-        plugin_methods::check_entry(name, entry, &self.file.plugins, EntrySource::Dynamic)?;
-        let is_pattern = name.contains(['*', '?']);
+        Ok(())
+    }
+
+    /// Checks that no route leads to an internal endpoint or to another tenant, unless the file allows that target.
+    fn check_routes(&self, name: &str, entry: &EndpointConfig) -> Result<(), Invalid> {
         for (i, route) in entry.routes.iter().enumerate() {
             let Some(written) = &route.endpoint else { continue };
             let target = qualify(written, name);
             let is_internal = matches(&self.internal, &target)
-                || spans_tenants(name) && matches(&self.internal_anywhere, written);
+                || (spans_tenants(name) && matches(&self.internal_anywhere, written));
             let is_foreign = tenant_of(&target) != tenant_of(name);
             if (is_internal || is_foreign) && !matches(&self.allowed_endpoints, &target) {
                 let reason = if is_internal { "is internal" } else { "belongs to another tenant" };
@@ -101,15 +128,10 @@ impl Scope {
                 ));
             }
         }
-        let allows_tcp = matches!(entry.protocol, Some(EndpointProtocol::Tcp | EndpointProtocol::Any));
-        if allows_tcp && (is_pattern || matches(&self.guarded, name)) {
-            let message = "could let TCP clients bypass the file's policies and plugins; set it in the file";
-            return Err(Invalid::new("protocol", message));
-        }
         Ok(())
     }
 
-    /// Checks the URL of a tenant's key set, and keeps its server from naming another.
+    /// Checks the URL of a tenant's key set, and disables redirects, through which its server could name another URL.
     pub(super) fn confine_keys(&self, tenant_key: &str, auth: &mut AuthConfig) -> Result<(), Invalid> {
         auth.jwks.follow_redirects = false;
         match auth.jwks.endpoint.as_str() {
@@ -119,23 +141,27 @@ impl Scope {
     }
 
     fn check_url(&self, key: String, url: &str) -> Result<(), Invalid> {
-        match self.file.dynamic.allows_url(url) {
-            true => Ok(()),
-            false => Err(Invalid::new(key, "is not under the nodes' dynamic.allowed_urls")),
+        if !self.file.dynamic.allows_url(url) {
+            return Err(Invalid::new(key, "is not under the nodes' dynamic.allowed_urls"));
         }
+        Ok(())
     }
 
-    /// Refuses a host that the file gives to another tenant or endpoint. `domains` are the claims of its tenant's entry.
+    /// Refuses a host that the file gives to another tenant or endpoint. `domains` are the claims of the dynamic entry
+    /// of the host's tenant.
     pub(super) fn check_host(&self, claim: &Claim, domains: &[Claim]) -> Result<(), Invalid> {
         let Address::Host(host) = &claim.address else { return Ok(()) };
         let refuse =
             |reason: &str| Err(Invalid::new(claim.entry.config_key() + ".hosts", format!("{host} {reason}")));
         let tenant = claim.owner.tenant.as_ref();
+
         let is_own = |name: &&str| {
             domains.iter().any(|own| matches!(&own.address, Address::Domain(own) if **own == **name))
         };
         let own = std::iter::once(&**host).chain(parent_domains(host)).find(is_own);
+        // A name in the file does not apply to the host if one of the tenant's own domains is closer to it.
         let applies = |parent: &str| own.is_none_or(|own| parent.len() >= own.len());
+
         let takes_from =
             |owner: String| refuse(&format!("would take requests from proxy.endpoints.{owner} in the file"));
         let by_name =
@@ -148,20 +174,22 @@ impl Scope {
             (Some(Conflict::InDomain(parent, _)), _) if applies(parent) => refuse(&format!(
                 "is under {parent}, a domain of another tenant; use one of this tenant's domains"
             )),
-            // Entries have passed the checks of the file, which find the other conflicts.
+            // `entry::check_endpoint` has already checked the host against the file, which finds the other conflicts.
             _ => Ok(()),
         }
     }
 
-    /// The file's entry with this name, or the first that a name such as `acme/*` covers.
+    /// Returns the file's entry with this name. For a name such as `acme/*`, it returns that tenant's first entry.
     fn entry_named(&self, name: String) -> Option<String> {
-        match name.ends_with('*') {
-            true => self.names.iter().filter(|other| tenant_of(other) == tenant_of(&name)).min().cloned(),
-            false => self.names.contains(&name).then_some(name),
+        if name.ends_with('*') {
+            self.names.iter().filter(|other| tenant_of(other) == tenant_of(&name)).min().cloned()
+        } else {
+            self.names.contains(&name).then_some(name)
         }
     }
 
-    /// Refuses a domain that overlaps with what the file gives to another tenant. It may be under `proxy.domains`.
+    /// Refuses a domain that overlaps with what the file gives to another tenant. A domain under `proxy.domains` is
+    /// allowed.
     pub(super) fn check_domain(&self, id: &TenantId, domain: &str) -> Result<(), Invalid> {
         let refuse =
             |message: String| Err(Invalid::new(format!("proxy.tenants.{}.domains", id.as_str()), message));

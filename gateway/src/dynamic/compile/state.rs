@@ -1,4 +1,4 @@
-//! An overlay, and what it reports.
+//! The [`Overlay`] type, and the queries about its entries, errors and warnings.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
@@ -22,11 +22,12 @@ const MAX_MESSAGE: usize = 1000;
 /// Maximum warnings in a response, or in the log for one change.
 const MAX_WARNINGS: usize = 100;
 
-/// Immutable: a reload or another document builds a new one.
+/// The configuration file and the dynamic document, compiled together. It is immutable: a reload or another document
+/// builds a new one.
 pub(crate) struct Overlay {
-    /// The file, with the dynamic `proxy.tenants`. Of dynamic endpoints it has only the ports.
+    /// The file, extended by the dynamic `proxy.tenants`. The dynamic endpoints contribute only their ports.
     pub(crate) config: Arc<Config>,
-    /// `None` while the node waits for it. Empty without a source.
+    /// The document, or `None` while the node waits for it. Without a dynamic source, it is an empty document.
     pub(crate) document: Option<Arc<Document>>,
     /// The domains, hosts and ports of the file and the document.
     pub(crate) hosts: Arc<ReservationTable>,
@@ -42,13 +43,14 @@ pub(crate) struct Overlay {
     pub(super) digest: OnceLock<u64>,
 }
 
-/// Why an entry is not in effect.
+/// The reason why an entry is not in effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct EntryError {
     pub(crate) message: String,
-    /// Its endpoints are closed, or the address that it contests. Otherwise the file's entry applies, or it names nothing.
+    /// Whether the entry's endpoints, or the address that it contests, are closed. If not, the file's entry applies
+    /// instead, or the entry names no endpoint.
     pub(crate) closed: bool,
-    /// The file has an entry of the same name.
+    /// Whether the file has an entry of the same name.
     pub(crate) is_in_file: bool,
 }
 
@@ -68,14 +70,16 @@ impl EntryError {
 }
 
 impl Overlay {
-    /// An overlay that has none of the document's entries yet.
+    /// Creates an overlay that has none of the document's entries yet. Without a document, it closes every endpoint.
     pub(super) fn of_file(scope: Arc<Scope>, document: Option<Arc<Document>>) -> Overlay {
-        let closed =
-            document.is_none().then(|| DynamicEntry::closed("*", "the dynamic document is not loaded yet"));
+        let mut policies = Vec::new();
+        if document.is_none() {
+            policies.push(DynamicEntry::closed("*", "the dynamic document is not loaded yet"));
+        }
         Overlay {
             config: scope.file.clone(),
             document,
-            policies: closed.into_iter().collect(),
+            policies,
             agent_tenants: Vec::new(),
             errors: BTreeMap::new(),
             hosts: scope.hosts.clone(),
@@ -87,6 +91,7 @@ impl Overlay {
         }
     }
 
+    /// Returns the configuration file without the dynamic entries.
     pub(crate) fn file(&self) -> &Arc<Config> {
         &self.scope.file
     }
@@ -96,21 +101,26 @@ impl Overlay {
         self.document.is_none()
     }
 
-    /// The tenants that are served, unless all are. The agents of a deleted tenant stay connected, and without
-    /// `proxy.auth` their hosts and ports would need no token. A node cannot tell such a tenant from one that it never knew.
+    /// Returns the only tenants that are served, or `None` if all are.
+    ///
+    /// The agents of a deleted tenant stay connected, and without `proxy.auth` their hosts and ports would need no
+    /// token. A node cannot distinguish such a tenant from one that it never knew, so it serves neither.
     pub(crate) fn known_tenants(&self) -> Option<HashSet<TenantId>> {
         let file = self.file();
+        if !file.dynamic.is_enabled() || file.proxy.auth.is_enabled() {
+            return None;
+        }
         let ids =
             file.proxy.tenants.keys().map(String::as_str).chain(self.tenants.keys().map(EntryKey::name));
-        (file.dynamic.is_enabled() && !file.proxy.auth.is_enabled())
-            .then(|| ids.chain([CLOSED_TENANT]).filter_map(|id| id.parse().ok()).collect())
+        Some(ids.chain([CLOSED_TENANT]).filter_map(|id| id.parse().ok()).collect())
     }
 
-    /// Whether the ports' keys are the same in both.
+    /// Returns whether two overlays of one file have the same tenants, so that the ports' guards can be kept.
     pub(crate) fn has_same_tenants(&self, other: &Overlay) -> bool {
         self.agent_tenants == other.agent_tenants && self.config.proxy.tenants == other.config.proxy.tenants
     }
 
+    /// Returns the keys of the document's entries.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &EntryKey> {
         self.document.iter().flat_map(|document| document.entries()).map(|(key, _)| key)
     }
@@ -120,30 +130,41 @@ impl Overlay {
         Some(&self.endpoints.get(key)?.result.as_ref().ok()?.config)
     }
 
-    /// `proxy.endpoints` of the file and the document.
+    /// Returns the entries of `proxy.endpoints` from the file and the document.
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&str, &EndpointConfig)> {
         let file = self.file().proxy.endpoints.iter().map(|(name, entry)| (name.as_str(), entry));
         file.chain(self.keys().filter_map(|key| Some((key.name(), self.entry(key)?))))
     }
 
-    /// The warnings that these entries would get in the file.
+    /// Returns the warnings that the entries `keys` would get if they were in the file.
     pub(crate) fn warnings<'k>(&self, keys: impl Iterator<Item = &'k EntryKey>) -> Vec<String> {
         let (tenants, keys): (Vec<_>, Vec<_>) = keys.partition(|key| key.is_tenant());
         let entries: Vec<_> =
             keys.into_iter().filter_map(|key| Some((key.name(), self.entry(key)?))).collect();
         let mut all = exposure::of_entries(&self.config.proxy, &entries);
         all.extend(warnings::of_entries(&self.config.proxy, &entries, &[]));
-        // A new tenant may fall under an earlier pattern.
-        for (pattern, _) in self.entries().take_while(|_| !tenants.is_empty()) {
-            let warning = warnings::matched_tenants(pattern, tenants.iter().map(|key| key.name()));
-            all.extend(warning.filter(|warning| !all.contains(warning)));
+        if !tenants.is_empty() {
+            // A new tenant may fall under a pattern that was written earlier.
+            for (pattern, _) in self.entries() {
+                if let Some(warning) =
+                    warnings::matched_tenants(pattern, tenants.iter().map(|key| key.name()))
+                    && !all.contains(&warning)
+                {
+                    all.push(warning);
+                }
+            }
         }
-        let more =
-            (all.len() > MAX_WARNINGS).then(|| format!("and {} more warnings", all.len() - MAX_WARNINGS));
-        all.iter().take(MAX_WARNINGS).map(|warning| format!("{warning:.MAX_MESSAGE$}")).chain(more).collect()
+
+        let mut shown: Vec<_> =
+            all.iter().take(MAX_WARNINGS).map(|warning| format!("{warning:.MAX_MESSAGE$}")).collect();
+        if all.len() > MAX_WARNINGS {
+            shown.push(format!("and {} more warnings", all.len() - MAX_WARNINGS));
+        }
+        shown
     }
 
-    /// The endpoints that an entry is meant for, if its name shows that.
+    /// Returns the pattern of the endpoints that an entry is meant for. It is `None` if the entry's name is invalid, or
+    /// is the name of an endpoint in the file.
     pub(super) fn pattern_of(&self, key: &EntryKey) -> Option<String> {
         let name = key.name().trim();
         if key.is_tenant() {
@@ -160,25 +181,29 @@ impl Overlay {
         removed.filter_map(|key| Some(&self.endpoints.get(key)?.result.as_ref().ok()?.compiled))
     }
 
+    /// Returns the keys whose records differ between the two documents. There are none if either document is missing.
     pub(crate) fn changed_keys<'o>(&'o self, other: &'o Overlay) -> impl Iterator<Item = &'o EntryKey> {
         let documents = self.document.as_deref().zip(other.document.as_deref());
         documents.into_iter().flat_map(|(own, theirs)| own.differences(theirs)).map(|(key, ..)| key)
     }
 
-    /// The digest of the file's policies and the document. `key` is the same in every call.
+    /// Returns the digest of the file's policies and the document. The result is cached, so `key` must be the same in
+    /// every call.
     pub(crate) fn digest(&self, key: Option<&[u8; 32]>) -> u64 {
         *self.digest.get_or_init(|| self.scope.digest.with(self.file(), self.document.as_deref(), key))
     }
 
-    /// Names the document as all nodes do. The revisions of a polled one are this node's own.
+    /// Returns an identifier of the document that is the same on all nodes. For a polled document it is a hash, because
+    /// each node assigns its own revisions to that.
     pub(crate) fn revision(&self) -> Option<String> {
         if !self.file().dynamic.is_enabled() {
             return None;
         }
         let document = self.document.as_ref()?;
-        Some(match self.file().dynamic.store {
-            true => document.revision.to_string(),
-            false => format!("{:012x}", digest::truncate(&digest::of_document(document))),
-        })
+        if self.file().dynamic.store {
+            Some(document.revision.to_string())
+        } else {
+            Some(format!("{:012x}", digest::truncate(&digest::of_document(document))))
+        }
     }
 }

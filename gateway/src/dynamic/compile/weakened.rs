@@ -1,4 +1,4 @@
-//! The guards that a change of the document removes or weakens, found by comparing the two results.
+//! The guards that a change of the document removes or weakens, found by comparing the overlays before and after it.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -14,20 +14,20 @@ use crate::config::weakened::{WeakenedGuard, weakened_guards};
 use crate::config::{Config, EndpointConfig, TenantConfig};
 use crate::dynamic::document::EntryKey;
 
-/// Maximum endpoints that are listed after their patterns. Each takes a line of the log.
+/// The maximum number of endpoints that are listed as affected by a pattern. Each takes a line of the log.
 const MAX_AFFECTED: usize = 1000;
 
-/// One of the two results.
+/// One of the two overlays that are compared.
 struct Side<'o> {
     overlay: &'o Overlay,
     closed: PatternMap<()>,
     tenants: Option<HashSet<TenantId>>,
-    /// Most writes need no index of all entries.
+    /// An index of all entries. It is built on first use, because most writes do not need it.
     entries: OnceCell<PatternMap<(&'o str, &'o EndpointConfig)>>,
 }
 
 impl Overlay {
-    /// Lists what `self` admits that `before` did not. Both have the same file.
+    /// Lists what `self` admits that `before` did not. Both overlays must have the same file.
     pub(crate) fn weakened_since(&self, before: &Overlay) -> Vec<WeakenedGuard> {
         if before.is_waiting() {
             return Vec::new();
@@ -37,39 +37,44 @@ impl Overlay {
         let new = Side::new(self);
         let is_served = |key: &&EntryKey| self.pattern_of(key).is_some_and(|pattern| new.serves(&pattern));
         let served: Vec<_> = changed.iter().copied().filter(is_served).collect();
+
         let mut found = weakened_guards(&old.excerpt(&served, &new), &new.excerpt(&served, &old));
         for pattern in before.closed.keys().filter(|pattern| new.serves(pattern)) {
             found.push(finding(format!("proxy.endpoints.{pattern}"), pattern, "is no longer closed".into()));
         }
-        for key in served.iter().filter(|key| is_pattern(key.name()) && !before.endpoints.contains_key(**key))
-        {
-            let name = key.name();
-            if self.scope.requires(name) || spans_tenants(name) && !self.file().dynamic.required.is_empty() {
-                found.push(finding("dynamic.required".into(), name, format!("is now met for all of {name}")));
-            }
-        }
+        found.extend(self.newly_met_requirements(before, &served));
         found.extend(new.affected_by_patterns(&found));
-        for host in old.hosts(&changed).union(&new.hosts(&changed)) {
-            let Some((from, to)) = old.endpoint_of(host).zip(new.endpoint_of(host)) else { continue };
-            if from != to && old.is_guarded(&from, &to) && new.serves(&to) {
-                let change = format!("now gets the requests for {host}, which were guarded or closed");
-                found.push(finding(format!("proxy.endpoints.{to}"), &to, change));
-            }
+        found.extend(new.moved_hosts(&old, &changed));
+        for key in changed.iter().filter(|key| key.is_tenant()) {
+            found.extend(self.released_domains(before, key));
         }
-        found.extend(
-            changed.iter().filter(|key| key.is_tenant()).flat_map(|key| self.released_domains(before, key)),
-        );
         found
     }
 
-    /// The guarded domains of a deleted tenant whose hosts now select endpoints that need no token.
+    /// Lists the new patterns among `keys` that satisfy `dynamic.required` for every endpoint that they match.
+    fn newly_met_requirements(&self, before: &Overlay, keys: &[&EntryKey]) -> Vec<WeakenedGuard> {
+        let mut found = Vec::new();
+        for key in keys {
+            let name = key.name();
+            if !is_pattern(name) || before.endpoints.contains_key(*key) {
+                continue;
+            }
+            if self.scope.requires(name) || (spans_tenants(name) && !self.file().dynamic.required.is_empty())
+            {
+                found.push(finding("dynamic.required".into(), name, format!("is now met for all of {name}")));
+            }
+        }
+        found
+    }
+
+    /// Lists the guarded domains of a deleted tenant whose hosts now select endpoints that need no token.
     fn released_domains(&self, before: &Overlay, key: &EntryKey) -> Vec<WeakenedGuard> {
         let proxy = &self.config.proxy;
         let deleted = before.config.proxy.tenants.get(key.name()).filter(|tenant| {
             tenant.auth.is_enabled() && !proxy.auth.is_enabled() && !proxy.tenants.contains_key(key.name())
         });
         let is_served = |domain: &&String| {
-            proxy.domains.is_empty() && !self.file().dynamic.store
+            (proxy.domains.is_empty() && !self.file().dynamic.store)
                 || proxy.domains.iter().any(|own| normal_domain(domain).ends_with(&normal_domain(own)))
         };
         let released = deleted.into_iter().flat_map(|tenant| &tenant.domains).filter(is_served);
@@ -98,7 +103,8 @@ impl<'o> Side<'o> {
             || self.tenants.as_ref().zip(tenant).is_some_and(|(known, id)| !known.contains(&id))
     }
 
-    /// Whether the endpoint is open to requests, or one that the pattern matches may be.
+    /// Returns whether the endpoint is open to requests. For a pattern, returns whether an endpoint that it matches may
+    /// be.
     fn serves(&self, name: &str) -> bool {
         let is_dynamic = |name: &str| self.overlay.endpoints.contains_key(&EntryKey::endpoint(name));
         let has_entry = || {
@@ -107,7 +113,7 @@ impl<'o> Side<'o> {
         !self.is_closed(name) && (is_pattern(name) || !self.overlay.scope.requires(name) || has_entry())
     }
 
-    /// Whether the endpoint has a guard that `other` does not share.
+    /// Returns whether the endpoint `name` has a guard that the endpoint `other` does not share.
     fn is_guarded(&self, name: &str, other: &str) -> bool {
         let shared = self.matching(other);
         let tenant = tenant_of(name)
@@ -125,7 +131,21 @@ impl<'o> Side<'o> {
         table.host(host).map(|owner| owner.endpoint.to_string()).or_else(|| table.named(host, None))
     }
 
-    /// The hosts that may have another endpoint on the other side. A wildcard stands for a domain.
+    /// Lists the hosts that were guarded or closed on the `old` side, and lead to a different endpoint on this one.
+    fn moved_hosts(&self, old: &Side<'_>, changed: &[&EntryKey]) -> Vec<WeakenedGuard> {
+        let mut found = Vec::new();
+        for host in old.hosts(changed).union(&self.hosts(changed)) {
+            let Some(from) = old.endpoint_of(host) else { continue };
+            let Some(to) = self.endpoint_of(host) else { continue };
+            if from != to && old.is_guarded(&from, &to) && self.serves(&to) {
+                let change = format!("now gets the requests for {host}, which were guarded or closed");
+                found.push(finding(format!("proxy.endpoints.{to}"), &to, change));
+            }
+        }
+        found
+    }
+
+    /// Returns the hosts that may lead to a different endpoint on the other side. A domain is listed as its wildcard.
     fn hosts(&self, changed: &[&EntryKey]) -> BTreeSet<String> {
         let Overlay { endpoints, errors, config, .. } = self.overlay;
         let entries = changed.iter().copied().chain(errors.keys()).filter_map(|key| endpoints.get(key));
@@ -137,13 +157,17 @@ impl<'o> Side<'o> {
         hosts.chain(domains.map(|domain| format!("*.{domain}"))).collect()
     }
 
-    /// Repeats a finding of each pattern for the endpoints that it matches, as far as entries name them.
+    /// Repeats the first finding about each pattern for the endpoints that the pattern matches and that have entries of
+    /// their own.
     fn affected_by_patterns(&self, found: &[WeakenedGuard]) -> Vec<WeakenedGuard> {
         let named = found.iter().rev().filter_map(|guard| Some((guard.endpoint.as_deref()?, guard)));
         let first: BTreeMap<_, _> =
             named.filter(|(name, guard)| is_pattern(name) && guard.key != "dynamic.required").collect();
         let patterns = PatternMap::new(first.into_iter());
-        let names = self.overlay.entries().take_while(|_| !patterns.is_empty()).map(|(name, _)| name);
+        if patterns.is_empty() {
+            return Vec::new();
+        }
+        let names = self.overlay.entries().map(|(name, _)| name);
         let affected = names.filter(|name| !is_pattern(name)).filter_map(|name| {
             let guard = patterns.matching(name).pop()?;
             if !self.serves(name) {
@@ -154,7 +178,8 @@ impl<'o> Side<'o> {
         affected.take(MAX_AFFECTED).collect()
     }
 
-    /// A configuration with only these entries, their tenants, and the targets of their routes on either side.
+    /// Returns a configuration with only the entries `keys`, their tenants, and the targets of their routes on either
+    /// side.
     fn excerpt(&self, keys: &[&EntryKey], other: &Side<'_>) -> Config {
         let overlay = self.overlay;
         let mut config = Config::default();
@@ -162,21 +187,27 @@ impl<'o> Side<'o> {
         for key in keys {
             let name = key.name();
             let id = if key.is_tenant() { Some(name) } else { tenant_of(name) };
-            let clients = id.and_then(|id| overlay.config.proxy.tenants.get_key_value(id));
-            config.proxy.tenants.extend(clients.map(|(id, clients)| (id.clone(), clients.clone())));
-            let agents =
-                overlay.tenants.get(*key).and_then(|checked| checked.result.as_ref().ok()?.upstream.clone());
-            config
-                .upstream
-                .tenants
-                .extend(agents.map(|agents| TenantConfig { id: name.to_owned(), auth: agents.auth }));
-            config.proxy.endpoints.extend(overlay.entry(key).map(|entry| (name.to_owned(), entry.clone())));
+            if let Some(id) = id
+                && let Some(clients) = overlay.config.proxy.tenants.get(id)
+            {
+                config.proxy.tenants.insert(id.to_owned(), clients.clone());
+            }
+            if let Some(checked) = overlay.tenants.get(*key)
+                && let Ok(tenant) = &checked.result
+                && let Some(agents) = &tenant.upstream
+            {
+                config.upstream.tenants.push(TenantConfig { id: name.to_owned(), auth: agents.auth.clone() });
+            }
+            if let Some(entry) = overlay.entry(key) {
+                config.proxy.endpoints.insert(name.to_owned(), entry.clone());
+            }
+
             let routes = [overlay.entry(key), other.overlay.entry(key)]
                 .into_iter()
                 .flatten()
                 .flat_map(|entry| &entry.routes);
             for target in routes.filter_map(|route| Some(qualify(route.endpoint.as_deref()?, name))) {
-                // A closed target guards the path as well.
+                // A target that is closed on both sides guards the route as well, so it counts as having `access`.
                 if !self.serves(&target) && !other.serves(&target) {
                     config.proxy.endpoints.entry(target.clone()).or_default().access.get_or_insert_default();
                 }
