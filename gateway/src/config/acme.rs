@@ -132,7 +132,7 @@ impl Default for AcmeConfig {
 }
 
 impl AcmeConfig {
-    /// Whether the node obtains certificates.
+    /// Returns whether the node obtains certificates through ACME.
     pub fn is_enabled(&self) -> bool {
         !self.email.is_empty()
     }

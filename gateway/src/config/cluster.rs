@@ -100,12 +100,12 @@ impl Default for ClusterConfig {
 }
 
 impl ClusterConfig {
-    /// The listen address of the gossip port.
+    /// Returns the listen address of the gossip port. Without a secret or `insecure`, it defaults to loopback.
     pub fn gossip_bind(&self) -> BindAddr {
         self.bind(self.gossip.bind_addr.as_ref(), 8003)
     }
 
-    /// The listen address of the peer port.
+    /// Returns the listen address of the peer port. Without a secret or `insecure`, it defaults to loopback.
     pub fn peer_bind(&self) -> BindAddr {
         self.bind(self.peer.bind_addr.as_ref(), 8004)
     }
@@ -140,7 +140,7 @@ impl ClusterConfig {
         })
     }
 
-    /// Whether a secret is configured. Its file is read at the start.
+    /// Returns whether `secret` or `secret_file` is set. The file is not read until the node starts.
     pub fn has_secret(&self) -> bool {
         self.inline_secret().is_some() || self.secret_file.is_some()
     }
@@ -155,7 +155,8 @@ impl ClusterConfig {
         self.accepted_secret.as_ref().filter(|secret| !secret.is_empty())
     }
 
-    /// Maximum number of endpoints per tenant on this node. It leaves room for other tenants in other nodes' tables.
+    /// Returns the maximum number of endpoints per tenant on this node. It is a quarter of `max_endpoints_per_node`,
+    /// which leaves room for other tenants in the other nodes' tables.
     pub fn max_endpoints_per_tenant(&self) -> usize {
         self.max_endpoints_per_node.div_ceil(4)
     }

@@ -53,7 +53,7 @@ impl Default for DynamicConfig {
 }
 
 impl DynamicConfig {
-    /// Whether there is a source.
+    /// Returns whether a dynamic source is configured, either `url` or `store`.
     pub fn is_enabled(&self) -> bool {
         self.store || !self.url.is_empty()
     }

@@ -145,7 +145,7 @@ impl Config {
         (!has_shared_keys && !self.dynamic.is_enabled()).then(|| declared.map(String::as_str).collect())
     }
 
-    /// The plugins that `any_of` names, for the check of their hooks when they load.
+    /// Returns the plugins that `any_of` names, so that their hooks can be checked when they load.
     #[doc(hidden)]
     pub fn plugin_methods(&self) -> AuthMethods {
         plugin_methods::in_file(&self.proxy, self.dynamic.is_enabled())

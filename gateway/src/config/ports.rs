@@ -148,7 +148,7 @@ impl Default for AdminConfig {
 }
 
 impl UpstreamConfig {
-    /// The tenants with their parsed IDs.
+    /// Returns the tenants with their parsed IDs. A tenant with an invalid ID, which validation refuses, is skipped.
     pub fn tenants(&self) -> impl Iterator<Item = (TenantId, &AuthConfig)> {
         self.tenants.iter().filter_map(|tenant| Some((tenant.id.parse().ok()?, &tenant.auth)))
     }
@@ -211,7 +211,7 @@ impl AdminConfig {
 }
 
 impl NodeTlsConfig {
-    /// The server-side settings.
+    /// Returns the settings for the server side of peer links.
     pub fn server(&self) -> ServerTlsConfig {
         ServerTlsConfig {
             cert: self.cert.clone(),

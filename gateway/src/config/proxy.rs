@@ -225,7 +225,7 @@ impl HttpConfig {
         })
     }
 
-    /// Whether headers with an underscore in their name are forwarded.
+    /// Returns whether headers with an underscore in their name are forwarded.
     pub fn passes_underscores(&self) -> bool {
         self.underscore_headers == UnderscoreHeaders::Pass
     }
@@ -280,7 +280,7 @@ impl ProxyConfig {
         Ok(())
     }
 
-    /// Whether this port uses TLS.
+    /// Returns whether the proxy port uses TLS, with certificates from files or from ACME.
     pub fn has_tls(&self) -> bool {
         self.tls.cert.is_some() || !self.certificates.is_empty() || self.acme.is_enabled()
     }
@@ -321,7 +321,7 @@ impl ProxyConfig {
         self.auth.is_enabled() || self.tenants.values().any(|tenant| tenant.auth.is_enabled())
     }
 
-    /// The tenants with their parsed IDs.
+    /// Returns the tenants with their parsed IDs. A tenant with an invalid ID, which validation refuses, is skipped.
     pub fn tenants(&self) -> impl Iterator<Item = (TenantId, &ProxyTenantConfig)> {
         self.tenants.iter().filter_map(|(id, tenant)| Some((id.parse().ok()?, tenant)))
     }

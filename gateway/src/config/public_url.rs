@@ -75,7 +75,7 @@ impl PublicUrl {
         if self.url.scheme() == "https" { self.url.port_or_known_default() } else { None }
     }
 
-    /// The URLs of an endpoint. `own` is its tenant's first domain, if any.
+    /// Returns the public URLs of an endpoint. `own` is the first domain of the endpoint's tenant, if it has one.
     pub fn of(&self, key: &EndpointKey, own: Option<&str>) -> Public {
         let name = key.endpoint.as_str();
         let domain = match &key.tenant {

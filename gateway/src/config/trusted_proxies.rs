@@ -52,7 +52,7 @@ impl TrustedProxies {
         Ok(TrustedProxies(Arc::new(Lists { trusted, vouching, has_private_ranges })))
     }
 
-    /// Whether `ip` is trusted. IPv4-mapped addresses (`::ffff:10.0.0.1`) are matched as IPv4.
+    /// Returns whether `ip` is trusted. IPv4-mapped addresses (`::ffff:10.0.0.1`) are matched as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
         self.0.trusted.contains(ip)
     }
