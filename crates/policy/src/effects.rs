@@ -9,10 +9,10 @@ use smol_str::SmolStr;
 
 use crate::auth::file_credential::FileCredential;
 use crate::auth::request::Identity;
-use crate::client_address::Distrust;
 use crate::cors::Cors;
+use crate::request::client_address::Distrust;
+use crate::route::webdav::Selection;
 use crate::rule::{Decision, Rule};
-use crate::webdav::Selection;
 
 #[derive(Clone, Default)]
 pub(crate) struct Effects {

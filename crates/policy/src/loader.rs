@@ -14,7 +14,7 @@ use prometheus::{IntCounterVec, Registry};
 use crate::auth::method::Loaded;
 use crate::auth::session_claims::SessionClaims;
 use crate::config::EndpointConfig;
-use crate::entry::{DynamicEntry, Entry};
+use crate::set::entry::{DynamicEntry, Entry};
 use crate::set::{PolicySet, Settings};
 use crate::step::Source;
 

@@ -12,19 +12,19 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use smol_str::SmolStr;
 
-use crate::authorize::authorize;
-use crate::client_address::ClientAddress;
+use crate::admission::authorize::authorize;
+use crate::admission::evaluate::Evaluation;
+use crate::admission::foreign_page::Sites;
+use crate::admission::state::PolicyState;
 use crate::effects::Step;
-use crate::evaluate::Evaluation;
 use crate::failure::Failure;
 use crate::head::edit_headers;
+use crate::request::client_address::ClientAddress;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::{Endpoints, ResolvedEndpoint};
 use crate::resolve::domains::{parse_name, parse_tcp_target};
-use crate::resolve::page::Sites;
 use crate::resolve::{CustomDomains, RequestHead, Selector, Token, resolve};
 use crate::set::PolicySet;
-use crate::state::PolicyState;
 
 /// The methods that [`SimulatedRequest::via`] can name.
 const METHODS: [&str; 6] = ["login", "token", "basic_auth", "client_cert", "forward_auth", "plugin"];

@@ -4,9 +4,9 @@ use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode};
 
 use super::request::{AuthResult, Identity};
-use crate::client_address::Distrust;
 use crate::failure::Failure;
 use crate::request::Stop;
+use crate::request::client_address::Distrust;
 
 /// The most useful of the methods' reasons to deny a request.
 #[derive(Default)]

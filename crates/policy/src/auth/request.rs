@@ -10,9 +10,10 @@ use piko_wire::headers::{FORWARDED_PREFIX, remove_if};
 use serde_json::Value;
 use smol_str::SmolStr;
 
-use crate::client_address::Distrust;
 use crate::failure::Failure;
 use crate::matcher::claims::{Claims, as_list, claim};
+use crate::request::PolicyRequest;
+use crate::request::client_address::Distrust;
 
 /// The prefix of the headers that carry a verified identity to the service. Clients and plugins cannot set them.
 const PREFIX: &str = "x-piko-auth-";
@@ -73,6 +74,21 @@ pub(crate) enum AuthResult {
     LoginFailed,
     /// A result for a login session and its renewed cookies, without which a rotated refresh token is lost.
     Renewed(Box<AuthResult>, Vec<(HeaderName, HeaderValue)>),
+}
+
+impl<'a> AuthRequest<'a> {
+    /// Describes `request` to a method that gets these headers.
+    pub(crate) fn new(request: &'a PolicyRequest<'_>, headers: &'a HeaderMap) -> AuthRequest<'a> {
+        AuthRequest {
+            method: &request.head.method,
+            uri: &request.head.uri,
+            headers,
+            host: request.host,
+            is_secure: request.is_secure,
+            client: request.client.ip(),
+            certificates: request.certificates,
+        }
+    }
 }
 
 impl Identity {

@@ -9,9 +9,9 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, request};
 use piko_wire::headers::{FORWARD, FORWARDED_PREFIX, REQUEST_ID};
 use pingora_http::RequestHeader;
 
-use crate::client_address::ClientAddress;
+use crate::admission::state::PolicyState;
 use crate::head::edit_headers;
-use crate::state::PolicyState;
+use crate::request::client_address::ClientAddress;
 
 const METHOD: &str = ":method";
 const TARGET: &str = ":path";

@@ -9,6 +9,7 @@ use piko_wire::{DestinationAddr, Protocol, RouteKey};
 use sha2::{Digest as _, Sha256};
 
 use super::as_sent::AsSent;
+use crate::admission::state::PolicyState;
 use crate::auth::denial::Denial;
 use crate::auth::login;
 use crate::auth::request::{AuthRequest, Identity, stripped_prefix};
@@ -17,7 +18,6 @@ use crate::matcher::claims::{ClaimRules, ClaimValue};
 use crate::matcher::networks::Networks;
 use crate::request::Stop;
 use crate::set::PolicySet;
-use crate::state::PolicyState;
 
 /// Maximum logins of a listener, each of which a request may have to try.
 const MAX_LOGINS: usize = 8;

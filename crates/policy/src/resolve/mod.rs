@@ -5,7 +5,6 @@
 
 pub(crate) mod destination;
 pub(crate) mod domains;
-pub(crate) mod page;
 
 use http::HeaderMap;
 use piko_auth::{AdmittedRequest, Denied};
@@ -50,7 +49,7 @@ pub enum Selector<'h> {
 
 /// What a request head says about its tenant and endpoint.
 pub struct Resolution<'h> {
-    head: RequestHead<'h>,
+    pub(crate) head: RequestHead<'h>,
     /// The tenant that owns the host.
     pub tenant: Option<TenantId>,
     pub(crate) name: Result<RequestedName<'h>, Failure>,

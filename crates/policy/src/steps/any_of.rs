@@ -17,10 +17,10 @@ use crate::auth::file_credential::{FileCredential, Proof};
 use crate::auth::login;
 use crate::auth::method::Method;
 use crate::auth::plugin::{PluginCall, PluginMethod};
-use crate::auth::request::{AuthResult, Identity};
-use crate::client_address::Distrust;
+use crate::auth::request::{AuthRequest, AuthResult, Identity};
 use crate::failure::Failure;
 use crate::matcher::claims::ClaimRules;
+use crate::request::client_address::Distrust;
 use crate::request::{Assumed, Stop};
 use crate::rule::{Decision, Rule};
 use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
@@ -209,7 +209,7 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
         _ => Recipient::Policy,
     };
     let headers = cx.edits.borrowed_view(&request.head.headers, recipient);
-    let auth = request.for_auth(&headers);
+    let auth = AuthRequest::new(request, &headers);
     Some(match (method, cx.assumed) {
         (Method::Ips(networks), _) => match request.client.check_allow_list(networks) {
             Ok(()) => AuthResult::Allowed(Identity::default()),

@@ -7,8 +7,8 @@ use piko_body::{BodyFilter, BodyStream, Chunk, Filtered};
 use piko_units::Invalid;
 use tokio::time::{Sleep, sleep};
 
-use crate::body::Body;
 use crate::limit::bandwidth::{Bandwidth, Throttle};
+use crate::request::body::Body;
 use crate::rule::Rule;
 use crate::step::{Compile, PolicyStep, Source, Visit};
 

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use piko_body::{BodyFilter, BodyStream, Chunk, FilterError, Filtered};
 use piko_units::Invalid;
 
-use crate::body::Body;
+use crate::request::body::Body;
 use crate::rule::Rule;
 use crate::step::{Compile, PolicyStep, Source, Visit};
 

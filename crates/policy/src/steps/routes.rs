@@ -10,10 +10,10 @@ use piko_wire::path::{self, Matching, RequestPath};
 
 use crate::failure::Failure;
 use crate::request::Stop;
+use crate::route::webdav::{self, Selection};
 use crate::route::{Action, Route};
 use crate::rule::{Decision, Rule};
 use crate::step::{Check, Compile, Context, Origin, PolicyStep, Source, Visit};
-use crate::webdav::{self, Selection};
 
 /// Finds the entry's first route that matches.
 pub(super) struct MatchRoutes(Vec<Arc<Route>>);

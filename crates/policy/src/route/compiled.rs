@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri, header};
 
-use super::rule::Rule;
 use crate::config::{RequestPattern, RespondConfig, RouteConfig};
+use crate::rule::Rule;
 use piko_wire::path::{self, Matching};
 
 pub(crate) struct Route {

@@ -3,9 +3,9 @@
 use piko_wire::header_log::HeaderLog;
 use smol_str::SmolStr;
 
+use crate::admission::state::PolicyState;
 use crate::auth::request::Identity;
 use crate::resolve::Token;
-use crate::state::PolicyState;
 
 /// Names the token's subject to the service of an authorized request, and returns it. `state` is `None` if the node has no
 /// policies.

@@ -10,23 +10,22 @@ use piko_wire::header_log::{Author, Edit, HeaderLog};
 use piko_wire::headers::{FORWARDED_PREFIX, is_basic_auth};
 use smol_str::ToSmolStr as _;
 
+use crate::admission::state::PolicyState;
 use crate::auth::login;
 use crate::auth::plugin::AuthPlugins;
-use crate::auth::request::stripped_prefix;
+use crate::auth::request::{AuthRequest, stripped_prefix};
 use crate::cors::is_preflight;
-use crate::endpoint::Matched;
 use crate::failure::Failure;
 use crate::head::set_target;
 use crate::matcher::claims::Claims;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::ResolvedEndpoint;
-use crate::route::{Action, Route};
+use crate::route::{Action, Route, webdav};
 use crate::rule::{Decision, Rule};
 use crate::set::PolicySet;
-use crate::state::PolicyState;
+use crate::set::endpoint::Matched;
 use crate::step::{Check, Context, Origin, PolicyStep, TakenRoute, Visit};
 use crate::steps::{STEPS, Stage};
-use crate::webdav;
 
 /// Takes one request through the policies. It may be served only if [`PolicyState::permits`] says so afterwards.
 pub struct Evaluation<'a, 'r> {
@@ -70,7 +69,8 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 return Err(Failure::LoginFailed.into());
             }
             let logins = self.set.logins.as_ref().ok_or(Failure::LoginFailed)?;
-            let response = Box::pin(login::serve(logins, &self.request.for_auth(&head.headers))).await?;
+            let response =
+                Box::pin(login::serve(logins, &AuthRequest::new(self.request, &head.headers))).await?;
             return Err(Stop::Respond(Box::new(response)));
         }
         let Some(destination) = destination else {

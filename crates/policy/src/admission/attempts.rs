@@ -6,7 +6,7 @@ use http::HeaderValue;
 use http::header::SET_COOKIE;
 use piko_wire::header_log::{Author, Foreign, HeaderLog};
 
-use crate::state::PolicyState;
+use crate::admission::state::PolicyState;
 
 impl PolicyState {
     /// Continues from a checkpoint, after the attempt `abandoned`. `edits` is the log of the new attempt.

@@ -3,9 +3,9 @@
 //! An endpoint's headers usually follow its request to a router's target, as a canary needs. But a client must not be able
 //! to carry the key of an endpoint that is merely open to it, or that is another tenant's, to a service of its own.
 
+use crate::admission::state::PolicyState;
 use crate::resolve::Token;
 use crate::resolve::destination::ResolvedEndpoint;
-use crate::state::PolicyState;
 
 /// Records a plugin's reroute in `state`, which is `None` if the node has no policies. Returns whether the credentials
 /// that were added for the way so far must not reach `to`.

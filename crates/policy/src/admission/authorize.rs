@@ -3,10 +3,10 @@
 use piko_wire::DestinationAddr;
 use pingora_http::RequestHeader;
 
+use crate::admission::state::PolicyState;
 use crate::failure::Failure;
 use crate::resolve::Token;
 use crate::resolve::destination::ResolvedEndpoint;
-use crate::state::PolicyState;
 
 /// Checks that a request may be served by `destination`. `state` is `None` if the node has no policies.
 ///

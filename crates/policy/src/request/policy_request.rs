@@ -8,10 +8,9 @@ use piko_wire::Protocol;
 use piko_wire::header_log::{HeaderLog, Recipient};
 use pingora_http::RequestHeader;
 
-use crate::auth::request::AuthRequest;
-use crate::client_address::ClientAddress;
 use crate::failure::Failure;
 use crate::matcher::claims::Claims;
+use crate::request::client_address::ClientAddress;
 use crate::resolve::Token;
 use crate::resolve::destination::Endpoints;
 
@@ -75,18 +74,5 @@ impl PolicyRequest<'_> {
     /// The headers that a policy's rules read after these edits.
     pub(crate) fn headers(&self, edits: &HeaderLog) -> Cow<'_, HeaderMap> {
         edits.borrowed_view(&self.head.headers, Recipient::Policy)
-    }
-
-    /// The request for an authentication method that gets these headers.
-    pub(crate) fn for_auth<'h>(&'h self, headers: &'h HeaderMap) -> AuthRequest<'h> {
-        AuthRequest {
-            method: &self.head.method,
-            uri: &self.head.uri,
-            headers,
-            host: self.host,
-            is_secure: self.is_secure,
-            client: self.client.ip(),
-            certificates: self.certificates,
-        }
     }
 }

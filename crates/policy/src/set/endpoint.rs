@@ -9,7 +9,7 @@ use serde::Serialize;
 use smol_str::ToSmolStr as _;
 
 use crate::config::Affinity;
-use crate::entry::Entry;
+use crate::set::entry::Entry;
 use crate::steps::CLOSED;
 
 /// The result of one lookup in a [`crate::PolicySet`].

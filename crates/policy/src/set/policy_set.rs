@@ -12,13 +12,13 @@ use smol_str::ToSmolStr as _;
 
 use crate::auth::file_credential::FileCredential;
 use crate::config::EndpointConfig;
-use crate::endpoint::{EndpointPolicy, Matched};
-use crate::entry::{DynamicEntry, Entry};
 use crate::matcher::pattern::PatternMap;
-use crate::protocols::{self, PluginHooks, Served};
 use crate::resolve::destination::ResolvedEndpoint;
 use crate::resolve::domains::Domains;
 use crate::resolve::{CustomDomains, Selector};
+use crate::set::endpoint::{EndpointPolicy, Matched};
+use crate::set::entry::{DynamicEntry, Entry};
+use crate::set::protocols::{self, PluginHooks, Served};
 
 /// The validated settings of the proxy port that admission depends on.
 pub struct Settings<'c> {

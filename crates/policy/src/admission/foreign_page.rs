@@ -9,9 +9,9 @@ use piko_wire::EndpointKey;
 use piko_wire::headers::is_basic_auth;
 use pingora_http::RequestHeader;
 
-use super::destination::{Endpoints, RequestedName, ResolvedEndpoint};
-use super::{CustomDomains, RequestHead, Resolution, Selector, resolve};
-use crate::client_address::ClientAddress;
+use crate::request::client_address::ClientAddress;
+use crate::resolve::destination::{Endpoints, RequestedName, ResolvedEndpoint};
+use crate::resolve::{CustomDomains, RequestHead, Resolution, Selector, resolve};
 use crate::set::PolicySet;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");

@@ -10,12 +10,12 @@ use smol_str::SmolStr;
 
 use crate::auth::file_credential::FileCredential;
 use crate::auth::request::Identity;
-use crate::body::Body;
-use crate::client_address::Distrust;
 use crate::config::CompressSettings;
 use crate::effects::Effects;
-use crate::entry::Entry;
+use crate::request::body::Body;
+use crate::request::client_address::Distrust;
 use crate::rule::{Decision, Rule};
+use crate::set::entry::Entry;
 use crate::step::{PolicyStep, Visit};
 
 /// Filled by an [`crate::Evaluation`], and applied by the node as it forwards the request.

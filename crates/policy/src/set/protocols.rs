@@ -6,7 +6,7 @@
 use piko_wire::{EndpointKey, Protocol};
 
 use crate::config::EndpointProtocol;
-use crate::endpoint::EndpointPolicy;
+use crate::set::endpoint::EndpointPolicy;
 
 /// The hooks of the plugins that match an endpoint.
 #[derive(Debug, Clone, Copy, Default)]
