@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::runtime::clock::unix_millis;
 
-/// Maximum size of a document in bytes, as text and as the sum of its entries.
+/// The maximum size of a document in bytes, both as text and as the sum of its entries.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = piko_config::limits::MAX_BYTES;
 const MAX_ENTRIES: usize = 50_000;
 /// The size that the sections around the entries add to [`Document::export_size`].

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub(crate) struct Polls {
     requested: Notify,
-    /// When the last finished poll began.
+    /// The time at which the last finished poll began.
     last: watch::Sender<Option<Instant>>,
 }
 

@@ -22,7 +22,7 @@ use crate::replicated::reservations::Reservations;
 use crate::replicated::revocation::Revocations;
 use crate::replicated::{LinkedPeers, Replicator};
 
-/// Maximum interval between polls while the node is not ready.
+/// The maximum interval between polls while the node is not ready.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The receiver of compiled documents, which puts them into effect. The node's reloader implements it.

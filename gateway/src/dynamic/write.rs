@@ -22,7 +22,7 @@ use crate::names::Resource;
 
 /// The maximum number of attempts of one write while other nodes write too.
 const MAX_ATTEMPTS: u64 = 20;
-/// Maximum side effects listed in one response.
+/// The maximum number of side effects that one response lists.
 const MAX_SIDE_EFFECTS: usize = 100;
 
 /// The hosts and ports that a write would take from agents, each with the endpoint whose agent holds it.

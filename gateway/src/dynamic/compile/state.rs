@@ -17,9 +17,9 @@ use crate::dynamic::document::{Document, EntryKey};
 use crate::dynamic::format::TenantEntry;
 use crate::replicated::reservations::ReservationTable;
 
-/// Maximum characters of an error message, which may quote an entry.
+/// The maximum number of characters of an error message, which may quote an entry.
 const MAX_MESSAGE: usize = 1000;
-/// Maximum warnings in a response, or in the log for one change.
+/// The maximum number of warnings in a response, or in the log for one change.
 const MAX_WARNINGS: usize = 100;
 
 /// The configuration file and the dynamic document, compiled together. It is immutable: a reload or another document
