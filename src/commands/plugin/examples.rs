@@ -50,9 +50,9 @@ const PROJECTS: &[Project] = &[
 
 /// The crates that some examples import, beyond those of the template.
 const CRATES: [(&str, &str); 4] = [
-    ("base64", r#""0.22""#),
+    ("base64", r#""0.23""#),
     ("ipnet", r#"{ version = "2", features = ["serde"] }"#),
-    ("sha2", r#""0.10""#),
+    ("sha2", r#""0.11""#),
     ("subtle", r#""2""#),
 ];
 
