@@ -61,18 +61,18 @@ pub(crate) enum RingMember {
 }
 
 impl RingMember {
-    /// The member for a node with too many agents to list them.
+    /// Returns the member for a node with too many agents to list them.
     pub(crate) fn node(id: &str, agents: u32) -> RingMember {
         RingMember::Node { key: agent_key(id), weight: agents.clamp(1, MAX_WEIGHT) }
     }
 
-    /// The members for a node's agents on one endpoint.
+    /// Returns the members for a node's agents on one endpoint.
     pub(crate) fn of(id: &str, listed: &Listing) -> impl Iterator<Item = RingMember> {
         let unlisted = listed.agents().next().is_none().then(|| RingMember::node(id, listed.good()));
         listed.agents().map(RingMember::Agent).chain(unlisted)
     }
 
-    /// A synthetic address derived from the key, because ketama computes its points from addresses.
+    /// Returns a synthetic address derived from the key, because ketama computes its points from addresses.
     fn addr(self) -> SocketAddr {
         let (key, port) = match self {
             RingMember::Agent(key) => (key, 0),
@@ -97,7 +97,7 @@ pub(crate) struct Rings {
 }
 
 impl Rings {
-    /// The member that owns the key. Returns `None` if there are no members.
+    /// Returns the member that owns the key, or `None` if there are no members.
     pub(crate) fn owner(&self, mut members: Vec<RingMember>, key: Key) -> Option<RingMember> {
         members.sort_unstable();
         members.dedup();

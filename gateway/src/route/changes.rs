@@ -10,7 +10,7 @@ pub(super) struct RoutingChanges {
 }
 
 impl RoutingChanges {
-    /// Completes once any of them has changed since the last call.
+    /// Completes once the upstreams, the tables or the links have changed since the last call.
     pub(super) async fn next(&mut self) {
         tokio::select! {
             () = changed(&mut self.local) => {}

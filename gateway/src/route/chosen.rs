@@ -1,7 +1,7 @@
 //! Selection of the agent that a plugin has chosen, and the list that plugins choose from.
 //!
-//! A choice only narrows the candidates. It reaches no standby while a preferred agent is usable. A strict one also
-//! reaches an agent that is unhealthy or shutting down, since no other has the state that the request needs.
+//! A choice only narrows the candidates. It reaches no standby while a preferred agent is usable. A strict choice also
+//! reaches an agent that is unhealthy or shutting down, since no other agent has the state that the request needs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,14 +19,14 @@ use super::{Criteria, InFlight, Kind, Router};
 use crate::cluster::RemoteRoute;
 use crate::names::ClaimedName;
 
-/// A way to the chosen agent.
-enum Way<'a> {
+/// A path to the chosen agent: its tunnel to this node, or a link to a node that has one.
+enum AgentPath<'a> {
     Local(&'a Arc<Upstream>),
     Remote(&'a RemoteRoute, NodePath),
 }
 
 impl ChosenAgent {
-    /// Whether the choice may lead to this upstream, while `active` is the highest priority number in use.
+    /// Returns whether the choice may lead to this upstream, while `active` is the highest priority number in use.
     fn admits(self, entry: &RosterEntry, active: u8) -> bool {
         let is_in_use = entry.priority <= active;
         let is_usable = if self.is_strict {
@@ -57,14 +57,16 @@ impl Router {
             if let Some(claim) = criteria.claim() {
                 self.refresh_claimants(route, claim).await;
             }
+
             let picked = self.pick_chosen(route, criteria, chosen);
-            let is_hopeless = self.is_full(route, criteria)
-                && self.has_agent(route, criteria.claim(), chosen)
-                || self.owners.is_closed(&route.endpoint);
+            let is_overloaded =
+                self.is_full(route, criteria) && self.has_agent(route, criteria.claim(), chosen);
+            let is_hopeless = is_overloaded || self.owners.is_closed(&route.endpoint);
             if picked.is_some() || !chosen.is_strict || is_hopeless || Instant::now() >= deadline {
                 return picked;
             }
-            // One agent can take the place of another without a change of the node's listing.
+            // The wait also ends periodically, because one agent can replace another without changing its node's
+            // listing.
             let _ = timeout_at(deadline.min(Instant::now() + REFRESH_INTERVAL), changes.next()).await;
         }
     }
@@ -81,7 +83,7 @@ impl Router {
         Some(InFlight::local(&self.registry, upstream.clone(), None))
     }
 
-    /// Whether the choice could lead to an agent that this node knows of, even if no path to it works.
+    /// Returns whether the choice could lead to an agent that this node knows of, even if no path to it works.
     pub(crate) fn has_agent(
         &self,
         route: &RouteId,
@@ -89,7 +91,9 @@ impl Router {
         chosen: ChosenAgent,
     ) -> bool {
         let local = self.local(route, claim).unwrap_or_default();
-        let active = self.active_priority(&local, &self.remote(route, claim).unwrap_or_default(), &[], &[]);
+        let serving = self.remote(route, claim).unwrap_or_default();
+        let active = self.active_priority(&local, &serving, &[], &[]);
+
         let remote = self.table.remote(route).unwrap_or_default();
         let mut remote = remote.iter().filter(|peer| self.may_serve(peer, route, claim, chosen.key));
         let admits = |entry: &RosterEntry| chosen.admits(entry, active);
@@ -97,24 +101,24 @@ impl Router {
             || remote.any(|peer| !self.rosters.entries(peer, route, admits).is_empty())
     }
 
-    /// Whether the agent with this key is known to be connected to that node.
+    /// Returns whether the agent with this key is known to be connected to `node`.
     pub(super) fn is_at(&self, node: &NodeId, route: &RouteId, key: u32) -> bool {
         let remote = self.table.remote(route).unwrap_or_default();
         let peer = remote.iter().find(|peer| peer.node.id == *node);
         peer.is_some_and(|peer| !self.rosters.entries(peer, route, |entry| entry.key == key).is_empty())
     }
 
-    /// The key of the agent that a request is going to, unless another node has several to choose from.
+    /// Returns the key of the agent that a request is going to, unless another node has several to choose from.
     pub(crate) fn agent_of(&self, route: &RouteId, selected: &InFlight) -> Option<u32> {
         let Kind::Node { id } = selected.target().kind() else { return selected.target().kind().agent_key() };
         let id = selected.through().unwrap_or(id.as_str());
         let remote = self.table.remote(route)?;
         let mut agents = remote.iter().find(|peer| peer.node.id.as_str() == id)?.listed.agents();
         let first = agents.next()?;
-        agents.next().is_none().then_some(first)
+        if agents.next().is_none() { Some(first) } else { None }
     }
 
-    /// Whether more than one agent may serve a request. Several tunnels of one agent count once.
+    /// Returns whether more than one agent may serve a request. Several tunnels of one agent count once.
     pub(crate) fn has_several_agents(&self, route: &RouteId, claim: Option<&ClaimedName>) -> bool {
         let local = self.local(route, claim);
         let remote = self.remote(route, claim).unwrap_or_default();
@@ -129,7 +133,7 @@ impl Router {
         keys.any(|key| Some(key) != first)
     }
 
-    /// This node's upstreams on the route, for another node.
+    /// Returns this node's upstreams that match another node's query.
     pub(crate) fn roster(&self, query: &RosterQuery) -> Vec<RosterEntry> {
         let local = self.registry.lookup(&query.route).unwrap_or_default();
         let wanted =
@@ -137,7 +141,7 @@ impl Router {
         wanted.filter_map(|upstream| entry(upstream)).collect()
     }
 
-    /// Whether [`Router::usable_agents`] is complete without [`Router::learn_usable_agents`].
+    /// Returns whether [`Router::usable_agents`] is complete without [`Router::learn_usable_agents`].
     pub(crate) fn knows_usable_agents(&self, route: &RouteId) -> bool {
         let remote = self.table.remote(route).unwrap_or_default();
         remote.iter().all(|peer| {
@@ -145,12 +149,12 @@ impl Router {
         })
     }
 
-    /// Asks the nodes that have too many agents to list them.
+    /// Fetches the rosters of the nodes that have too many agents to list them.
     pub(crate) async fn learn_usable_agents(&self, route: &RouteId) {
         self.refresh_rosters(route, roster::lacks_healthy).await;
     }
 
-    /// The keys of the agents that would take a new request, with repetitions.
+    /// Returns the keys of the agents that would take a new request, with repetitions.
     pub(crate) fn usable_agents(&self, route: &RouteId) -> Vec<u32> {
         let local = self.registry.lookup(route).unwrap_or_default();
         let remote = self.table.remote(route).unwrap_or_default();
@@ -158,16 +162,18 @@ impl Router {
         let is_usable = |entry: &RosterEntry| entry.is_healthy && entry.priority <= active;
         let mut entries =
             Vec::from_iter(local.iter().filter_map(|upstream| entry(upstream)).filter(is_usable));
+
         for peer in remote.iter().filter(|peer| self.path_to(&peer.node, &[]).is_some_and(|path| path.good)) {
             // A listing that names its healthy agents is newer than any roster.
             let is_listed = |key| roster::lacks_healthy(&peer.listed) || peer.listed.agents.contains(&key);
-            entries
-                .extend(self.rosters.entries(peer, route, |entry| is_usable(entry) && is_listed(entry.key)));
+            let usable = self.rosters.entries(peer, route, |entry| is_usable(entry) && is_listed(entry.key));
+            entries.extend(usable);
         }
         entries.into_iter().map(|entry| entry.key).collect()
     }
 
-    /// Prefers a healthy way, then a local one, and then the least loaded.
+    /// Picks a path to the chosen agent without waiting. It prefers a healthy path, then a local one, and then the
+    /// least loaded.
     fn pick_chosen(&self, route: &RouteId, criteria: Criteria<'_>, chosen: ChosenAgent) -> Option<InFlight> {
         let claim = criteria.claim();
         let local = self.local(route, claim).unwrap_or_default();
@@ -175,8 +181,11 @@ impl Router {
         let active = self.active_priority(&local, &serving, &[], criteria.excluded);
         let remote = self.table.remote(route).unwrap_or_default();
         let tenant = self.tenancy.share_of(&route.endpoint.tenant);
-        let here = best_tunnel(&local, criteria, chosen, active);
-        let mut ways = Vec::from_iter(here.map(|(is_healthy, upstream)| (is_healthy, Way::Local(upstream))));
+
+        let mut paths = Vec::new();
+        if let Some((is_healthy, upstream)) = best_tunnel(&local, criteria, chosen, active) {
+            paths.push((is_healthy, AgentPath::Local(upstream)));
+        }
         for peer in remote.iter().filter(|peer| self.may_serve(peer, route, claim, chosen.key)) {
             let entries = self.rosters.entries(peer, route, |entry| chosen.admits(entry, active));
             if !entries.is_empty()
@@ -185,23 +194,27 @@ impl Router {
             {
                 let is_healthy =
                     path.good && !path.target.is_suspect() && entries.iter().any(|entry| entry.is_healthy);
-                ways.push((is_healthy, Way::Remote(peer, path)));
+                paths.push((is_healthy, AgentPath::Remote(peer, path)));
             }
         }
-        ways.retain(|(is_healthy, _)| *is_healthy || chosen.is_strict);
-        let (_, best) = ways.into_iter().min_by_key(|(is_healthy, way)| match way {
-            Way::Local(_) => (!is_healthy, None),
-            Way::Remote(peer, _) => (!is_healthy, Some(peer.load.load(Relaxed))),
+
+        paths.retain(|(is_healthy, _)| *is_healthy || chosen.is_strict);
+        let (_, best) = paths.into_iter().min_by_key(|(is_healthy, path)| match path {
+            // `None` sorts before any load, so a local tunnel wins.
+            AgentPath::Local(_) => (!is_healthy, None),
+            AgentPath::Remote(peer, _) => (!is_healthy, Some(peer.load.load(Relaxed))),
         })?;
+
         self.recent.touch(route);
         Some(match best {
-            Way::Local(upstream) => InFlight::local(&self.registry, upstream.clone(), None),
-            Way::Remote(peer, path) => {
+            AgentPath::Local(upstream) => InFlight::local(&self.registry, upstream.clone(), None),
+            AgentPath::Remote(peer, path) => {
                 InFlight::remote(path.target, peer.load.clone(), path.through).charged_to(tenant)
             }
         })
     }
 
+    /// Refreshes the rosters of the route's nodes whose listings `is_needed` accepts.
     async fn refresh_rosters(&self, route: &RouteId, is_needed: fn(&piko_cluster::Listing) -> bool) {
         let remote = self.table.remote(route).unwrap_or_default();
         let needed = remote.iter().filter(|peer| is_needed(&peer.listed));
@@ -210,7 +223,7 @@ impl Router {
     }
 }
 
-/// The chosen agent's best tunnel to this node, and whether it is healthy.
+/// Returns the chosen agent's best tunnel to this node, and whether it is healthy.
 fn best_tunnel<'a>(
     local: &'a [Arc<Upstream>],
     criteria: Criteria<'_>,
@@ -227,7 +240,7 @@ fn best_tunnel<'a>(
     usable.min_by_key(|(is_healthy, upstream)| (!is_healthy, upstream.load.load(Relaxed)))
 }
 
-/// A half-open upstream counts as healthy, as it does in a listing.
+/// Returns the roster entry of a local upstream. A half-open upstream counts as healthy, as it does in a listing.
 fn entry(upstream: &Upstream) -> Option<RosterEntry> {
     Some(RosterEntry {
         key: upstream.target.kind().agent_key()?,

@@ -1,7 +1,7 @@
 //! The upstreams that may serve a claimed host or port: see [`crate::names::ClaimedName`].
 //!
-//! The last hop enforces the rule. The first hop needs to know which nodes have such upstreams, and asks only those whose
-//! listeners differ from the claim. Real replicas therefore cost no query.
+//! The last hop enforces a claim. The first hop needs to know which nodes have such upstreams, and queries only the
+//! nodes whose listeners differ from the claim. Identical replicas therefore cost no query.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::cluster::RemoteRoute;
 use crate::names::{ClaimedName, Coverage};
 
 impl Router {
-    /// This node's upstreams on the route that may serve the claim. Returns `None` if there is none.
+    /// Returns this node's upstreams on the route that may serve the claim, or `None` if there are none.
     pub(super) fn local(&self, route: &RouteId, claim: Option<&ClaimedName>) -> Option<Upstreams> {
         let all = self.registry.lookup(route)?;
         let Some(claim) = claim else { return Some(all) };
@@ -27,7 +27,7 @@ impl Router {
         if serving.is_empty() { None } else { Some(serving) }
     }
 
-    /// The other nodes with upstreams that may serve the claim, each with a listing of only those.
+    /// Returns the other nodes with upstreams that may serve the claim, each with a listing of only those.
     pub(super) fn remote(&self, route: &RouteId, claim: Option<&ClaimedName>) -> Option<Arc<[RemoteRoute]>> {
         let all = self.table.remote(route)?;
         let Some(claim) = claim else { return Some(all) };
@@ -38,7 +38,7 @@ impl Router {
         if serving.is_empty() { None } else { Some(serving) }
     }
 
-    /// Whether the agent with this key may serve the claim on that node, as far as this node knows.
+    /// Returns whether the agent with this key may serve the claim on the node `peer`, as far as this node knows.
     pub(super) fn may_serve(
         &self,
         peer: &RemoteRoute,
@@ -57,14 +57,14 @@ impl Router {
         }
     }
 
-    /// Whether a request with this claim needs [`Router::prepare_claim`] before it selects an upstream.
+    /// Returns whether a request with this claim needs [`Router::prepare_claim`] before it selects an upstream.
     pub(crate) fn needs_preparation(&self, route: &RouteId, claim: &ClaimedName) -> bool {
         let remote = self.table.remote(route).unwrap_or_default();
         !claim.matches.is_empty() || remote.iter().any(|peer| self.needs_roster(peer, route, claim))
     }
 
-    /// Chooses the most specific claim that has an upstream, so that a wildcard takes over a host whose own listener has
-    /// left. Learns which upstreams of other nodes may serve it.
+    /// Chooses the most specific claim that has an upstream, so that a wildcard takes over a host whose own listener
+    /// has left. It also learns which upstreams of other nodes may serve that claim.
     pub(crate) async fn prepare_claim(&self, route: &RouteId, claim: &mut ClaimedName) {
         for resource in claim.matches.clone() {
             claim.resource = resource;
@@ -73,13 +73,14 @@ impl Router {
                 return;
             }
         }
+
         if let Some(most_specific) = claim.matches.first() {
             claim.resource = most_specific.clone();
         }
         self.refresh_claimants(route, claim).await;
     }
 
-    /// Asks the nodes whose listeners differ from the claim for those that may serve it.
+    /// Queries the nodes whose listeners differ from the claim for their upstreams that may serve it.
     pub(super) async fn refresh_claimants(&self, route: &RouteId, claim: &ClaimedName) {
         let remote = self.table.remote(route).unwrap_or_default();
         let query = query(route, claim);
@@ -87,14 +88,16 @@ impl Router {
         join_all(needed.map(|peer| self.rosters.refresh(peer, &query))).await;
     }
 
-    /// A node without a working path is not asked, since every request would wait for the query's timeout.
+    /// Returns whether a node must be queried about the claim. A node without a working path is skipped, since every
+    /// request would wait for the query's timeout.
     fn needs_roster(&self, peer: &RemoteRoute, route: &RouteId, claim: &ClaimedName) -> bool {
         claim.coverage(&peer.node.id, &route.endpoint) != Coverage::Full
             && self.path_to(&peer.node, &[]).is_some_and(|path| path.good && !path.target.is_suspect())
             && !self.rosters.is_fresh(peer, &query(route, claim))
     }
 
-    /// A node that has not responded, such as one of release 0.6.0, counts only if one of its listeners has the claim.
+    /// Restricts a node's listing to the upstreams that may serve the claim, or returns `None` if it has none. A node
+    /// that has not responded, such as one of release 0.6.0, counts only if one of its listeners has the claim.
     fn narrow(&self, peer: &RemoteRoute, route: &RouteId, claim: &ClaimedName) -> Option<RemoteRoute> {
         let coverage = claim.coverage(&peer.node.id, &route.endpoint);
         if coverage == Coverage::Full {

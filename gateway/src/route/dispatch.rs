@@ -17,11 +17,13 @@ use crate::route::transport::{RequestSender, StreamError, Transport};
 pub(crate) trait Dispatch {
     type Error;
 
-    /// Maximum attempts, including the first.
+    /// The maximum number of attempts, including the first.
     const MAX_ATTEMPTS: usize;
 
+    /// Returns the record of the attempts so far, which the loop updates.
     fn attempts(&mut self) -> &mut Attempts;
 
+    /// Returns the properties that decide, after a failed attempt, whether another may follow.
     fn retry_facts(&self) -> RetryFacts;
 
     /// Selects an upstream that [`Attempts::excluded`] does not rule out.
@@ -52,10 +54,11 @@ pub(crate) struct Attempts {
     pub(crate) preference: Option<Box<AgentPreference>>,
     /// The target of the latest attempt.
     pub(crate) last: Option<Arc<Target>>,
-    /// Its `registrations` when that attempt began.
+    /// The last target's count of registrations when the latest attempt began.
     registrations: u32,
 }
 
+/// Runs attempts until one succeeds or no retry is allowed. The error is that of the last selection or attempt.
 pub(crate) async fn dispatch<D: Dispatch>(request: &mut D) -> Result<(), D::Error> {
     loop {
         let upstream = request.select().await?;
@@ -64,6 +67,7 @@ pub(crate) async fn dispatch<D: Dispatch>(request: &mut D) -> Result<(), D::Erro
         let Err(Failed { point, error }) = request.attempt(upstream, lane.transport, sender).await else {
             return Ok(());
         };
+
         let facts = request.retry_facts();
         if facts.attempts >= D::MAX_ATTEMPTS || !may_retry(point, facts) {
             return Err(error);
@@ -77,11 +81,12 @@ impl Attempts {
         Attempts { preference, ..Attempts::default() }
     }
 
-    /// The claimed host or port that the request has arrived by.
+    /// Returns the claimed host or port that the request has arrived by.
     pub(crate) fn claim(&self) -> Option<&ClaimedName> {
         self.preference.as_ref()?.claim.as_ref()
     }
 
+    /// Counts an attempt, and excludes its path from later ones.
     fn begin(&mut self, upstream: &InFlight) {
         self.count += 1;
         self.excluded.push(upstream.exclusion());
@@ -89,8 +94,9 @@ impl Attempts {
         self.last = Some(upstream.target().clone());
     }
 
-    /// Readmits a relaying node that has `upstreams` agents, one of which could not reach its service. That node retries
-    /// only streams without a body itself. Returns whether it was readmitted.
+    /// Readmits a relaying node that has `upstreams` agents, one of which could not reach its service. Returns whether
+    /// the node was readmitted. That is needed only for a request with a body, since the relaying node retries the
+    /// others itself.
     pub(crate) fn readmit_relay(&mut self, point: FailurePoint, has_body: bool, upstreams: u32) -> bool {
         let has_other_agent = point == FailurePoint::NotReached && has_body && upstreams > 1;
         if has_other_agent {
@@ -99,8 +105,8 @@ impl Attempts {
         has_other_agent
     }
 
-    /// Gives a relaying node that refused the first attempt a second one. Its agent may have just replaced the listener,
-    /// and that node cannot replay a body itself.
+    /// Readmits a relaying node that refused the first attempt. Its agent may have just replaced the listener, and that
+    /// node cannot replay a body itself.
     pub(crate) fn readmit_refusing_relay(&mut self) {
         let is_relay = |target: &Arc<Target>| matches!(target.kind(), Kind::Node { .. }) && target.accepts();
         if self.count == 1 && self.last.as_ref().is_some_and(is_relay) {
@@ -108,8 +114,8 @@ impl Attempts {
         }
     }
 
-    /// Whether the last target has registered a listener since its attempt began. An agent refuses what was routed by a
-    /// listener that it has replaced.
+    /// Returns whether the last target has registered a listener since its attempt began. An agent refuses what was
+    /// routed by a listener that it has replaced.
     pub(crate) fn has_new_listener(&self) -> bool {
         self.last.as_ref().is_some_and(|target| target.registrations.load(Relaxed) != self.registrations)
     }
@@ -123,6 +129,7 @@ impl Attempts {
     fn narrow_exclusion(&mut self, point: FailurePoint, on_primary_lane: bool) {
         match point {
             FailurePoint::Refused if self.has_new_listener() => self.readmit_last(),
+            // A suspect target stays excluded as a whole.
             _ if self.last.as_ref().is_some_and(|target| target.is_suspect()) => {}
             // The upstream may have lost only this lane.
             FailurePoint::TunnelLost | FailurePoint::Suspect if !on_primary_lane => self.readmit_last(),

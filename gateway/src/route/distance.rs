@@ -14,14 +14,15 @@ use super::weight::AGENT;
 const FAR_ROUND_TRIP: Duration = Duration::from_millis(20);
 /// With this many requests in flight on each near agent, far ones share the traffic.
 const SPILLOVER_LOAD: u64 = 8;
-/// The PINGs that a link gets at once if it seems far, since its handshake may have met a busy node.
+/// The number of PINGs that a link gets at once if it seems far, since its handshake may have met a busy node.
 const SAMPLES: usize = 5;
 
-/// Keeps the flag of a link up to date.
+/// Marks a link as far until a round trip proves that it is near. Never returns.
 pub(crate) async fn measure(link: &Target) -> Infallible {
     let line = link.line();
     let is_near = || line.min_rtt() <= FAR_ROUND_TRIP;
     link.is_far.store(!is_near(), Relaxed);
+
     let sample = async {
         for _ in 0..SAMPLES {
             line.queueing_delay().await;
@@ -30,7 +31,7 @@ pub(crate) async fn measure(link: &Target) -> Infallible {
     };
     tokio::select! {
         biased;
-        // The shortest round trip never grows again.
+        // The shortest round trip never grows, so a link that is near stays near.
         () = line.until(|_| is_near()) => link.is_far.store(false, Relaxed),
         never = sample => return never,
     }
@@ -47,12 +48,13 @@ pub(super) fn prefer_near(candidates: &mut Vec<Candidate<'_>>) {
     }
 }
 
-/// Whether a healthy candidate with `load` requests in flight makes the far ones unnecessary.
+/// Returns whether a healthy candidate with `load` requests in flight makes the far ones unnecessary.
 pub(super) fn keeps_traffic_near(is_far: bool, load: usize, weight: u32) -> bool {
     !is_far && has_room(load, weight)
 }
 
-/// Whether the agents behind a candidate of this weight can take more than `load` requests before far ones help.
+/// Returns whether the agents behind a candidate of this weight can take more than `load` requests before far ones
+/// help.
 fn has_room(load: usize, weight: u32) -> bool {
     load as u64 * u64::from(AGENT) < SPILLOVER_LOAD * u64::from(weight)
 }

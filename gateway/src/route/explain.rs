@@ -8,28 +8,29 @@ use piko_wire::{NodeId, RouteId};
 use tokio::time::Instant;
 
 use super::outlier::Fault;
-use super::pick::RemoteAgents;
+use super::pick::{NodePath, RemoteAgents};
 use super::state::CandidateState;
 use super::target::Kind;
 use super::upstream::Upstream;
 use super::{Router, distance, weight};
 use crate::cluster::RemoteRoute;
 
+/// One candidate of an endpoint, as operators see it.
 #[derive(Debug)]
 pub(crate) struct CandidateView {
-    /// The agent or node.
     pub to: CandidateTarget,
     pub state: CandidateState,
-    /// Its share of new requests, from 0 to 1.
+    /// The candidate's share of new requests, from 0 to 1.
     pub share: f64,
-    /// Requests in flight on its tunnel or link.
+    /// The number of requests in flight on the candidate's tunnel or link, for all endpoints.
     pub inflight: usize,
-    /// 0 is preferred. For another node, the lowest number among its upstreams that are not ejected.
+    /// The priority, where 0 is preferred. Another node has the lowest number among its upstreams that are not ejected.
     pub priority: u8,
-    /// Whether the listener has access rules of its own. `None` for another node, which does not advertise them.
+    /// Whether the listener has access rules of its own. This is `None` for another node, which does not advertise
+    /// them.
     pub has_policy: Option<bool>,
     weight: u32,
-    /// The requests of this endpoint that are in flight there.
+    /// The number of this endpoint's requests that are in flight at the candidate.
     load: usize,
     is_far: bool,
 }
@@ -45,7 +46,7 @@ pub(crate) enum CandidateTarget {
         addr: SocketAddr,
         /// The agent's health check reports the service as down.
         down: bool,
-        /// Why it was ejected, and the time until it becomes half-open.
+        /// The reason for the upstream's ejection, and the time until it becomes half-open.
         ejection: Option<(Fault, Duration)>,
     },
     /// The agents of another node.
@@ -60,48 +61,24 @@ pub(crate) enum CandidateTarget {
 }
 
 impl Router {
-    /// All candidates, local ones first. With `has_affinity`, distance plays no part.
+    /// Returns all candidates, local ones first. With `has_affinity`, distance plays no part.
     pub(crate) fn candidates(&self, route: &RouteId, has_affinity: bool) -> Vec<CandidateView> {
         let local = self.registry.lookup(route);
         let local = local.as_deref().unwrap_or_default();
         let remote = self.table.remote(route);
         let remote = remote.as_deref().unwrap_or_default();
+
         let good = local.iter().filter(|upstream| CandidateState::of(upstream) == CandidateState::Good);
         let local_agents: Vec<_> = good.filter_map(|upstream| upstream.target.kind().agent_key()).collect();
         let mut views: Vec<_> =
             local.iter().filter_map(|upstream| local_view(upstream, &local_agents)).collect();
         views.extend(remote.iter().map(|peer| self.remote_view(peer, remote, &local_agents)));
-        let active = self.active_priority(local, remote, &[], &[]);
-        for view in &mut views {
-            if view.state == CandidateState::Good && view.priority > active {
-                view.state = CandidateState::Standby;
-            }
+
+        mark_standbys(&mut views, self.active_priority(local, remote, &[], &[]));
+        if !has_affinity {
+            mark_far(&mut views);
         }
-        let keeps_traffic_near = |view: &CandidateView| {
-            view.state == CandidateState::Good
-                && distance::keeps_traffic_near(view.is_far, view.load, view.weight)
-        };
-        if !has_affinity && views.iter().any(keeps_traffic_near) {
-            for view in &mut views {
-                if view.state == CandidateState::Good && view.is_far {
-                    view.state = CandidateState::Far;
-                }
-            }
-        }
-        // If no candidate is healthy, the fallbacks share the traffic.
-        let gets_traffic = |state| match views.iter().any(|view| view.state == CandidateState::Good) {
-            true => state == CandidateState::Good,
-            false => {
-                matches!(state, CandidateState::HalfOpen | CandidateState::Ejected | CandidateState::Suspect)
-            }
-        };
-        let weights =
-            views.iter().map(|view| if gets_traffic(view.state) { f64::from(view.weight) } else { 0.0 });
-        let weights: Vec<_> = weights.collect();
-        let all: f64 = weights.iter().sum();
-        for (view, weight) in views.iter_mut().zip(weights) {
-            view.share = if all > 0.0 { weight / all } else { 0.0 };
-        }
+        assign_shares(&mut views);
         views
     }
 
@@ -111,19 +88,17 @@ impl Router {
             RemoteAgents::AlsoLocal => (CandidateState::AlsoLocal, None, 0),
             RemoteAgents::Good(path, weight) => (CandidateState::Good, Some(path), weight),
             RemoteAgents::Ejected(path, weight) => {
-                let suspect = !path.good || path.target.is_suspect();
-                (if suspect { CandidateState::Suspect } else { CandidateState::Ejected }, Some(path), weight)
+                let is_suspect = !path.good || path.target.is_suspect();
+                let state = if is_suspect { CandidateState::Suspect } else { CandidateState::Ejected };
+                (state, Some(path), weight)
             }
         };
-        let through = path.as_ref().and_then(|path| path.through.as_ref());
+
         let to = CandidateTarget::Node {
             id: peer.node.id.clone(),
             upstreams: peer.listed.upstreams,
             ejected: peer.listed.out,
-            through: through.and(path.as_ref()).and_then(|path| match path.target.kind() {
-                Kind::Node { id } => Some(id.clone()),
-                Kind::Agent { .. } => None,
-            }),
+            through: path.as_ref().and_then(intermediate_node),
         };
         let is_far = path.as_ref().is_some_and(|path| path.target.is_far());
         let inflight = path.map_or(0, |path| path.target.inflight());
@@ -138,6 +113,55 @@ impl Router {
             load: peer.load.load(Relaxed),
             is_far,
         }
+    }
+}
+
+/// Marks the healthy candidates whose priority number is above the `active` one.
+fn mark_standbys(views: &mut [CandidateView], active: u8) {
+    for view in views {
+        if view.state == CandidateState::Good && view.priority > active {
+            view.state = CandidateState::Standby;
+        }
+    }
+}
+
+/// Marks the healthy candidates behind far links, if a near candidate has room.
+fn mark_far(views: &mut [CandidateView]) {
+    let has_near_room = views.iter().any(|view| {
+        view.state == CandidateState::Good
+            && distance::keeps_traffic_near(view.is_far, view.load, view.weight)
+    });
+    if !has_near_room {
+        return;
+    }
+    for view in views {
+        if view.state == CandidateState::Good && view.is_far {
+            view.state = CandidateState::Far;
+        }
+    }
+}
+
+/// Divides the traffic by weight among the healthy candidates or, if there are none, among the fallbacks.
+fn assign_shares(views: &mut [CandidateView]) {
+    let has_healthy = views.iter().any(|view| view.state == CandidateState::Good);
+    let effective_weight = |view: &CandidateView| match view.state {
+        CandidateState::Good => f64::from(view.weight),
+        CandidateState::HalfOpen | CandidateState::Ejected | CandidateState::Suspect if !has_healthy => {
+            f64::from(view.weight)
+        }
+        _ => 0.0,
+    };
+    let total: f64 = views.iter().map(effective_weight).sum();
+    for view in views {
+        view.share = if total > 0.0 { effective_weight(view) / total } else { 0.0 };
+    }
+}
+
+/// Returns the node that a detour passes through, or `None` for a direct path.
+fn intermediate_node(path: &NodePath) -> Option<NodeId> {
+    match path.target.kind() {
+        Kind::Node { id } if path.through.is_some() => Some(id.clone()),
+        Kind::Node { .. } | Kind::Agent { .. } => None,
     }
 }
 

@@ -18,13 +18,16 @@ use piko_policy::ListenerGuard;
 /// A request at a target. It is counted there until dropped, and its outcome feeds outlier detection.
 pub(crate) struct InFlight {
     target: Arc<Target>,
+    /// The endpoint's load at the target, which balancing compares.
     load: Load,
+    /// The request is still counted in `load`: see [`InFlight::release`].
     counts_as_load: AtomicBool,
     /// The final node, if the link leads to an intermediate one.
     through: Option<Arc<RemoteNode>>,
-    /// Set for a local agent. Other nodes track the health of their own agents.
+    /// The state for outlier detection, if the target is a local agent. Other nodes track the health of their own
+    /// agents.
     local: Option<Local>,
-    /// Its part of its tenant's share of a link.
+    /// The request's part of its tenant's share of a link.
     share: Option<Share>,
 }
 
@@ -32,26 +35,28 @@ pub(crate) struct InFlight {
 /// failed to forward the request may still have upstreams of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Exclusion {
-    /// `None` matches every target.
+    /// The excluded target. `None` matches every target.
     target: Option<TargetId>,
+    /// The final node, if a detour is excluded.
     through: Option<NodeId>,
 }
 
 impl Exclusion {
-    /// Whether this excludes the target itself or, with `through`, the detour via the target to that node.
+    /// Returns whether this excludes the target itself or, with `through`, the detour via the target to that node.
     pub(super) fn matches(&self, target: TargetId, through: Option<&NodeId>) -> bool {
         self.target.is_none_or(|id| id == target) && self.through.as_ref() == through
     }
 
-    /// The exclusion to keep when the remote node reports a failure behind it. A node that lost an agent may have
-    /// others, so it is not excluded. A node that failed at the end of a detour is probably gone, so all detours to it
-    /// are.
+    /// Returns the exclusion to keep when the remote node reports a failure behind it. A node that lost an agent may
+    /// have others, so it is not excluded. A node that failed at the end of a detour is probably gone, so all detours
+    /// to it are excluded.
     pub(crate) fn after_remote_failure(self) -> Option<Exclusion> {
         let through = self.through?;
         Some(Exclusion { target: None, through: Some(through) })
     }
 }
 
+/// What outlier detection needs to know about a request to a local agent.
 struct Local {
     registry: Arc<Registry>,
     upstream: Arc<Upstream>,
@@ -59,20 +64,21 @@ struct Local {
     probe: Option<Duration>,
     /// The upstream's success counter when the request was sent.
     successes_at_send: u64,
+    /// The request's outcome has been recorded.
     recorded: AtomicBool,
     /// A timeout has been recorded, which a late response takes back.
     is_overdue: AtomicBool,
 }
 
 impl InFlight {
-    /// A request to another node, or through its link to the node `through`.
+    /// Counts a request on the link to another node. For a detour, `through` is the final node.
     pub(crate) fn remote(target: Arc<Target>, load: Load, through: Option<Arc<RemoteNode>>) -> InFlight {
         let mut in_flight = InFlight::enter(target, load, None);
         in_flight.through = through;
         in_flight
     }
 
-    /// A request to a local agent. `probe` is the probe timeout, if it is a half-open probe.
+    /// Counts a request to a local agent. `probe` is the probe timeout, if the request is a half-open probe.
     pub(super) fn local(
         registry: &Arc<Registry>,
         upstream: Arc<Upstream>,
@@ -80,11 +86,15 @@ impl InFlight {
     ) -> InFlight {
         let target = upstream.target.clone();
         let load = upstream.load.clone();
-        let registry = registry.clone();
-        let recorded = AtomicBool::new(false);
         let successes_at_send = upstream.successes.load(Relaxed);
-        let is_overdue = AtomicBool::new(false);
-        let local = Local { registry, upstream, probe, successes_at_send, recorded, is_overdue };
+        let local = Local {
+            registry: registry.clone(),
+            upstream,
+            probe,
+            successes_at_send,
+            recorded: AtomicBool::new(false),
+            is_overdue: AtomicBool::new(false),
+        };
         InFlight::enter(target, load, Some(local))
     }
 
@@ -94,33 +104,37 @@ impl InFlight {
         InFlight { target, load, counts_as_load: AtomicBool::new(true), through: None, local, share: None }
     }
 
-    /// Counts it against a tenant's share, if it is on a link.
+    /// Counts the request against a tenant's share, if it is on a link.
     pub(super) fn charged_to(mut self, tenant: Option<&Tenant>) -> InFlight {
-        self.share = tenant.zip(self.target.shares.as_ref()).map(|(tenant, shares)| shares.acquire(tenant));
+        if let Some(tenant) = tenant
+            && let Some(shares) = &self.target.shares
+        {
+            self.share = Some(shares.acquire(tenant));
+        }
         self
     }
 
-    /// The tunnel or link that the request is on.
+    /// Returns the tunnel or link that the request is on.
     pub(crate) fn target(&self) -> &Arc<Target> {
         &self.target
     }
 
-    /// The final node, if the link leads to an intermediate one.
+    /// Returns the final node, if the link leads to an intermediate one.
     pub(crate) fn through(&self) -> Option<&str> {
         self.through.as_ref().map(|node| node.id.as_str())
     }
 
-    /// The listener's access rules, for a local upstream. Other nodes enforce those of their own agents.
+    /// Returns the listener's access rules, for a local upstream. Other nodes enforce those of their own agents.
     pub(crate) fn policy(&self) -> Option<&Arc<ListenerGuard>> {
         self.local.as_ref()?.upstream.policy.as_ref()
     }
 
-    /// Whether this is a local upstream whose agent reports that it checks a password.
+    /// Returns whether this is a local upstream whose agent reports that it checks a password.
     pub(crate) fn checks_password(&self) -> bool {
         self.local.as_ref().is_some_and(|local| local.upstream.has_basic_auth())
     }
 
-    /// An exclusion for the path that this request takes.
+    /// Returns an exclusion for the path that this request takes.
     pub(crate) fn exclusion(&self) -> Exclusion {
         Exclusion {
             target: Some(self.target.id()),
@@ -128,21 +142,32 @@ impl InFlight {
         }
     }
 
-    /// For a half-open probe, how long to wait for a response before the request may be retried elsewhere.
+    /// Returns how long a half-open probe waits for a response before it may be retried elsewhere, or `None` for any
+    /// other request.
     pub(crate) fn probe(&self) -> Option<Duration> {
         self.local.as_ref()?.probe
     }
 
-    /// Records the outcome for outlier detection. Only the first call counts. The failure of one destination says
-    /// nothing about a listener's others.
+    /// Records the outcome for outlier detection. Only the first call counts, except after
+    /// [`InFlight::record_overdue`]. A listener with destinations is exempt, since the failure of one says nothing
+    /// about the others.
     pub(crate) fn record(&self, outcome: Outcome) {
         let Some(local) = &self.local else { return };
         if self.policy().is_some_and(|guard| guard.has_destinations()) {
             return;
         }
-        if !local.recorded.swap(true, Relaxed) {
-            local.registry.record(&local.upstream, outcome, local.successes_at_send, local.probe.is_some());
-        } else if local.is_overdue.swap(false, Relaxed) && outcome == Outcome::Good {
+
+        let is_first_outcome = !local.recorded.swap(true, Relaxed);
+        if is_first_outcome {
+            match local.probe {
+                Some(_) => local.registry.record_probe(&local.upstream, outcome),
+                None => local.registry.record(&local.upstream, outcome, local.successes_at_send),
+            }
+            return;
+        }
+
+        let was_overdue = local.is_overdue.swap(false, Relaxed);
+        if was_overdue && outcome == Outcome::Good {
             local.registry.record_late_success(&local.upstream);
         }
     }
@@ -150,7 +175,10 @@ impl InFlight {
     /// Records a timeout for a request that goes on waiting. If it gets a good response after all, the service was only
     /// slow, and an ejection for timeouts ends.
     pub(crate) fn record_overdue(&self) {
-        let Some(local) = self.local.as_ref().filter(|local| !local.recorded.load(Relaxed)) else { return };
+        let Some(local) = &self.local else { return };
+        if local.recorded.load(Relaxed) {
+            return;
+        }
         self.record(Outcome::Bad(Fault::Timeout));
         local.is_overdue.store(true, Relaxed);
     }

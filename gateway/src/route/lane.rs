@@ -12,7 +12,7 @@ use super::target::{LaneGuard, LaneKind};
 
 /// An unused lane closes after one to two times this long, since it costs memory and PINGs.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A lane that moves fewer bytes in that time carries only PINGs.
+/// A lane that moves fewer bytes than this in [`IDLE_TIMEOUT`] carries only PINGs.
 const IDLE_BYTES: u64 = 2 << 10;
 
 /// Serves a lane until its connection ends, which may be after its tunnel or link has. `driver` performs the I/O, and
@@ -30,28 +30,32 @@ pub(crate) async fn serve(
     }
 }
 
+/// Waits until the lane is idle or the remote side ends it, then unregisters the lane and lets its streams finish.
 async fn until_unused(lane: LaneGuard, control: ControlStream) {
     let (mut sender, mut receiver) = control.split();
     let target = lane.target.clone();
     let transport = lane.transport.clone();
     let is_worker = matches!(lane.kind, LaneKind::Worker(_));
+
     let may_have_streams = tokio::select! {
         // The control stream carries no messages. Its end means that the remote side accepts no more streams.
         () = async { while let Ok(Some(_)) = receiver.recv().await {} } => true,
         () = idle(&lane) => is_worker,
         never = lane.balance_transfers() => match never {},
     };
+
     // Unregister first: no request may start on the lane after the acknowledgment.
     drop(lane);
     sender.finish();
     if may_have_streams {
         target.idle().await;
-        // For the queued ends of the last streams.
+        // The ends of the last streams may still be queued.
         sleep(IDLE_TIMEOUT).await;
     }
     transport.line().queueing_delay().await;
 }
 
+/// Waits until the lane has been unused for [`IDLE_TIMEOUT`]. A bulk lane takes no more transfers from then on.
 async fn idle(lane: &LaneGuard) {
     let bytes = || lane.transport.opener().windows().own_bytes().iter().sum::<u64>();
     let is_unused = || match &lane.kind {

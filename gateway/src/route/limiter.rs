@@ -16,31 +16,34 @@ use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, ShedReason};
 use piko_policy::Failure;
 
-/// Listener limits retained before unused ones are evicted. A bound is needed because clients choose the names.
+/// The number of listener limits that are retained before unused ones are evicted. A bound is needed because clients
+/// choose the names.
 const MAX_RETAINED: usize = 1_024;
 
-/// The limits of one node. Its methods take `own`, the `in_flight` of the listener's policy, and the `tenant`
-/// whose share of the node's limit applies.
+/// The concurrency limits of one node.
+///
+/// In its methods, `own` is the `in_flight` setting of the listener's policy, which overrides the default. `tenant` is
+/// the tenant whose share of the node's limit applies.
 pub(crate) struct Limiter {
     node: Option<Arc<ConcurrencyLimit>>,
     per_endpoint: u32,
-    /// Limits of active and recently used listeners.
+    /// The limits of the active and recently used listeners.
     listeners: RwLock<HashMap<EndpointKey, Arc<ConcurrencyLimit>>>,
     queue: Queue,
     metrics: Arc<Metrics>,
 }
 
-/// Maximum queue length and wait time, per limit.
+/// The maximum length and waiting time of each limit's queue.
 #[derive(Debug, Clone, Copy)]
 struct Queue {
     length: usize,
     time: Duration,
 }
 
-/// Current utilization of a limit.
+/// The current utilization of a limit.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct Usage {
-    /// `endpoint` or `node`.
+    /// The scope of the limit: `endpoint` or `node`.
     at: &'static str,
     #[serde(rename = "most")]
     max: usize,
@@ -75,9 +78,13 @@ pub(crate) struct Permit([Option<share::Permit>; 2]);
 impl Limiter {
     pub(crate) fn new(config: LimitsConfig, metrics: Arc<Metrics>) -> Limiter {
         let queue = Queue { length: config.queue as usize, time: config.queue_timeout.into() };
-        let per_endpoint = config.per_endpoint;
-        let listeners = RwLock::default();
-        Limiter { node: queue.limit(config.in_flight), per_endpoint, listeners, queue, metrics }
+        Limiter {
+            node: queue.limit(config.in_flight),
+            per_endpoint: config.per_endpoint,
+            listeners: RwLock::default(),
+            queue,
+            metrics,
+        }
     }
 
     /// Acquires the listener permit, then the node permit. In this order, requests queued for a slow service hold no
@@ -106,33 +113,39 @@ impl Limiter {
         own: Option<u32>,
         tenant: Option<&Tenant>,
     ) -> Option<Permit> {
-        let at = |limit: Option<Arc<ConcurrencyLimit>>, tenant| {
-            limit.map_or(Some(None), |limit| limit.try_acquire(tenant).map(Some))
+        let at_listener = match self.limit_for(listener, own) {
+            Some(limit) => Some(limit.try_acquire(None)?),
+            None => None,
         };
-        Some(Permit([at(self.limit_for(listener, own), None)?, at(self.node.clone(), tenant)?]))
+        let at_node = match self.node.clone() {
+            Some(limit) => Some(limit.try_acquire(tenant)?),
+            None => None,
+        };
+        Some(Permit([at_listener, at_node]))
     }
 
-    /// The utilization of the limits that apply to a listener. Creates no state for an unknown name.
+    /// Returns the utilization of the limits that apply to a listener. Creates no state for an unknown name.
     pub(crate) fn usage(&self, listener: &EndpointKey, own: Option<u32>) -> Vec<Usage> {
         let max = own.unwrap_or(self.per_endpoint) as usize;
-        let idle = Usage { at: "endpoint", max, in_flight: 0, waiting: 0 };
         let known = self.listeners.read().get(listener).map(|limit| Usage::of(limit, "endpoint"));
-        known
-            .filter(|usage| usage.max == max)
-            .or_else(|| (max > 0).then_some(idle))
-            .into_iter()
-            .chain(self.node.as_ref().map(|limit| Usage::of(limit, "node")))
-            .collect()
+        let at_listener = match known {
+            Some(usage) if usage.max == max => Some(usage),
+            _ if max > 0 => Some(Usage { at: "endpoint", max, in_flight: 0, waiting: 0 }),
+            _ => None,
+        };
+        let at_node = self.node.as_ref().map(|limit| Usage::of(limit, "node"));
+        at_listener.into_iter().chain(at_node).collect()
     }
 
-    /// The listener's limit, which starts anew when its size changes. Returns `None` if it has none.
+    /// Returns the listener's limit, or `None` if it is unlimited. A limit starts anew when its size changes.
     fn limit_for(&self, listener: &EndpointKey, own: Option<u32>) -> Option<Arc<ConcurrencyLimit>> {
         let max = own.unwrap_or(self.per_endpoint);
-        if let Some(limit) =
-            self.listeners.read().get(listener).filter(|limit| limit.capacity() == max as usize)
+        if let Some(limit) = self.listeners.read().get(listener)
+            && limit.capacity() == max as usize
         {
             return Some(limit.clone());
         }
+
         let limit = self.queue.limit(max)?;
         let mut listeners = self.listeners.write();
         if listeners.len() >= MAX_RETAINED && listeners.len() == listeners.capacity() {
@@ -148,24 +161,24 @@ impl Limiter {
 }
 
 impl Queue {
-    /// A limit with this queue. 0 is none.
+    /// Creates a limit with this queue. Returns `None` if `max` is 0, which means unlimited.
     fn limit(self, max: u32) -> Option<Arc<ConcurrencyLimit>> {
         (max > 0).then(|| ConcurrencyLimit::new(max as usize, self.length))
     }
 
-    /// A tenant's requests wait in FIFO order: all have the same timeout, so the oldest is still as worth serving as the
-    /// newest.
+    /// Waits for a permit, unless there is no limit. A tenant's requests wait in FIFO order: all have the same timeout,
+    /// so the oldest is still as worth serving as the newest.
     async fn wait(
         self,
         limit: Option<Arc<ConcurrencyLimit>>,
         tenant: Option<&Tenant>,
     ) -> Result<Option<share::Permit>, Full> {
         let Some(limit) = limit else { return Ok(None) };
-        timeout(self.time, limit.acquire(tenant))
-            .await
-            .map_err(|_| Full::Timeout)?
-            .map(Some)
-            .map_err(|_| Full::Queue)
+        match timeout(self.time, limit.acquire(tenant)).await {
+            Ok(Ok(permit)) => Ok(Some(permit)),
+            Ok(Err(_)) => Err(Full::Queue),
+            Err(_) => Err(Full::Timeout),
+        }
     }
 }
 

@@ -42,19 +42,19 @@ impl Links {
         entry
     }
 
-    /// The live link to a node.
+    /// Returns the live link to a node.
     pub(crate) fn target(&self, node: &RemoteNode) -> Option<Arc<Target>> {
         self.live.read().get(&node.as_link()).map(|link| link.target.clone())
     }
 
-    /// The live link to a node, unless it is suspect.
+    /// Returns the live link to a node, unless it is suspect.
     pub(crate) fn good(&self, node: &RemoteNode) -> Option<Arc<Target>> {
         let live = self.live.read();
         live.get(&node.as_link()).filter(|link| link.is_good()).map(|link| link.target.clone())
     }
 
-    /// The live link to the node with this ID, and whether it is healthy. If two processes share the ID, it prefers a
-    /// healthy link, then the older process, since the newer cannot join while that runs.
+    /// Returns the live link to the node with this ID, and whether it is healthy. If two processes share the ID, it
+    /// prefers a healthy link, then the older process, since the newer cannot join while that runs.
     pub(crate) fn by_id(&self, id: &NodeId) -> Option<(Arc<Target>, bool)> {
         let live = self.live.read();
         let all = live.values().filter(|link| link.node.id == *id);
@@ -62,17 +62,17 @@ impl Links {
         Some((link.target.clone(), link.is_good()))
     }
 
-    /// The nodes that have a live link.
+    /// Returns the nodes that have a live link.
     pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.live.read().values().map(|link| link.node.id.clone()).collect()
     }
 
-    /// The cluster that the links belong to.
+    /// Returns the cluster that the links belong to.
     pub(crate) fn table(&self) -> &Table {
         &self.table
     }
 
-    /// Whether the node belongs to the cluster, with or without a link.
+    /// Returns whether the node belongs to the cluster, with or without a link.
     pub(crate) fn is_member(&self, id: &NodeId) -> bool {
         self.table.knows(id)
     }

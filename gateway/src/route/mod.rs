@@ -42,7 +42,7 @@ use piko_tunnel::boxed::boxed;
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteId};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::{RemoteNode, Table};
+use crate::cluster::{RemoteNode, RemoteRoute, Table};
 use crate::names::ClaimedName;
 use affinity::{Key, Rings};
 use changes::RoutingChanges;
@@ -63,7 +63,7 @@ pub(crate) use startup::StartupGrace;
 pub(crate) use target::{Kind, Target};
 pub(crate) use tenancy::Tenancy;
 
-/// Selects upstreams. One per node, shared by the proxy port and the peer port.
+/// The selector of upstreams. A node has one, which its proxy port and its peer port share.
 pub(crate) struct Router {
     registry: Arc<Registry>,
     table: Arc<Table>,
@@ -71,9 +71,10 @@ pub(crate) struct Router {
     recent: Recent,
     rings: Rings,
     rosters: Rosters,
+    /// How long a request waits for an endpoint that has just lost its last upstream.
     grace: Duration,
-    /// Set once the other nodes' tables have arrived or the wait for them has ended. From then on, an endpoint missing
-    /// from the table does not exist.
+    /// Whether the other nodes' tables have arrived or the wait for them has ended. From then on, an endpoint that is
+    /// missing from the table does not exist.
     has_joined: AtomicBool,
     pub(crate) startup: StartupGrace,
     pub(crate) tenancy: Tenancy,
@@ -92,12 +93,13 @@ pub(crate) struct Criteria<'a> {
     pub key: Option<Key>,
     /// The agents that a plugin has chosen, or that an earlier attempt has tried.
     pub preference: Option<&'a AgentPreference>,
-    /// The request gets no upstream of a tenant that has changed its owner since this generation.
+    /// The tenants' generation when the request began. The request gets no upstream of a tenant that has changed its
+    /// owner since then.
     pub generation: u64,
 }
 
 impl<'a> Criteria<'a> {
-    /// Whether a local upstream or a link accepts requests, is not full and is not excluded.
+    /// Returns whether a local upstream or a link accepts requests, is not full and is not excluded.
     fn is_available(&self, target: &Target) -> bool {
         is_available(self.excluded, target, None)
     }
@@ -110,7 +112,7 @@ impl<'a> Criteria<'a> {
         self.preference?.claim.as_ref()
     }
 
-    /// The keys of the agents to avoid. An affinity key takes precedence.
+    /// Returns the keys of the agents to avoid. An affinity key takes precedence.
     fn avoided(&self) -> &[u32] {
         match self.preference {
             Some(preference) if self.key.is_none() => &preference.avoided,
@@ -119,17 +121,17 @@ impl<'a> Criteria<'a> {
     }
 }
 
-/// Other upstreams that could take a request.
+/// The places where another upstream could take a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Alternatives {
-    /// An agent of this node.
+    /// An agent of this node could take the request.
     pub local: bool,
-    /// An agent of another node, over a healthy link.
+    /// An agent of another node could take the request, over a healthy link.
     pub remote: bool,
 }
 
 impl Router {
-    /// `grace`: how long a request waits for an endpoint that has just lost its last upstream.
+    /// Creates a router whose requests wait up to `grace` for an endpoint that has just lost its last upstream.
     pub(crate) fn new(
         registry: Arc<Registry>,
         table: Arc<Table>,
@@ -137,18 +139,15 @@ impl Router {
         rosters: Rosters,
         grace: Duration,
     ) -> Self {
-        let recent = Recent::default();
-        let rings = Rings::default();
-        let has_joined = AtomicBool::new(false);
         Router {
             registry,
             table,
             links,
-            recent,
-            rings,
+            recent: Recent::default(),
+            rings: Rings::default(),
             rosters,
             grace,
-            has_joined,
+            has_joined: AtomicBool::new(false),
             startup: StartupGrace::new(grace),
             tenancy: Tenancy::default(),
             owners: OwnerChanges::default(),
@@ -164,35 +163,37 @@ impl Router {
         self.has_joined.load(Relaxed)
     }
 
-    /// Whether the name has a listener of any protocol.
+    /// Returns whether the name has a listener of any protocol, or had one recently.
     fn listener_liveness(&self, key: &EndpointKey) -> Liveness {
         let routes = RouteId::all(key);
-        match () {
-            () if routes.iter().any(|route| self.exists(route)) => Liveness::Live,
-            () if routes.iter().any(|route| self.had_upstream_recently(route)) => Liveness::Recent,
-            () => Liveness::Absent,
+        if routes.iter().any(|route| self.exists(route)) {
+            Liveness::Live
+        } else if routes.iter().any(|route| self.had_upstream_recently(route)) {
+            Liveness::Recent
+        } else {
+            Liveness::Absent
         }
     }
 
-    /// Whether any active node has a listener for the route.
+    /// Returns whether any active node has a listener for the route.
     fn exists(&self, route: &RouteId) -> bool {
         self.registry.lookup(route).is_some() || self.table.remote(route).is_some()
     }
 
-    /// Whether the name has a UDP listener and no other.
+    /// Returns whether the name has a UDP listener and no other.
     pub(crate) fn has_only_udp(&self, listener: &EndpointKey) -> bool {
         RouteId::all(listener).iter().all(|route| self.exists(route) == route.is_udp())
     }
 
-    /// The route of a UDP flow. Nodes of release 0.3.0 list UDP listeners as TCP, so that route stands in while there is
-    /// no other. A listener that really serves TCP refuses the flow.
+    /// Returns the route of a UDP flow. Nodes of release 0.3.0 list UDP listeners as TCP, so that route stands in while
+    /// there is no other. A listener that really serves TCP refuses the flow.
     pub(crate) fn flow_route(&self, listener: &EndpointKey) -> RouteId {
         let udp = RouteId::udp(listener.clone());
         let tcp = listener.by(Protocol::Tcp).into();
         if self.exists(&udp) || !self.exists(&tcp) { udp } else { tcp }
     }
 
-    /// Whether a Go agent that is served for HTTP would also get a TCP connection to this listener.
+    /// Returns whether a Go agent that is served for HTTP would also get a TCP connection to this listener.
     pub(crate) fn serves_tcp_as_http(&self, listener: &EndpointKey) -> bool {
         let route = listener.by(Protocol::Tcp).into();
         self.registry.lookup(&route).is_some_and(|all| all.iter().any(|upstream| upstream.is_duplicate))
@@ -213,16 +214,12 @@ impl Router {
                 return selected;
             }
         }
+
         let selected = self
             .pick_or_wait(
                 route,
                 criteria.claim(),
-                // The listener of a claim may be reconnecting, although its endpoint has had others throughout.
-                || {
-                    !self.has_joined()
-                        || self.startup.is_active()
-                        || criteria.claim().is_some() && self.exists(route)
-                },
+                || self.expects_upstream(route, criteria),
                 || self.pick(route, criteria),
                 || self.is_full(route, criteria) || self.owners.is_closed(&route.endpoint),
             )
@@ -233,8 +230,17 @@ impl Router {
         Some(selected)
     }
 
-    /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. If `always_wait` returns
-    /// true, it waits even if the endpoint had no upstream recently.
+    /// Returns whether an upstream may be about to appear, even if the endpoint has had none recently.
+    fn expects_upstream(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
+        if !self.has_joined() || self.startup.is_active() {
+            return true;
+        }
+        // The listener of a claim may be reconnecting, although its endpoint has had others throughout.
+        criteria.claim().is_some() && self.exists(route)
+    }
+
+    /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. If `always_wait`
+    /// returns true, it waits even if the endpoint had no upstream recently.
     async fn pick_or_wait(
         &self,
         route: &RouteId,
@@ -247,16 +253,17 @@ impl Router {
             self.recent.touch(route);
             return Some(upstream);
         }
+
         let may_appear = always_wait() || self.had_upstream_recently(route);
         if self.grace.is_zero() || !may_appear {
             return None;
         }
-        // Boxed to keep the future small for the vast majority of requests, which never wait.
+        // The box keeps the future small for the vast majority of requests, which never wait.
         Box::pin(self.wait(route, claim, pick, give_up)).await
     }
 
-    /// Whether the endpoint had an upstream recently, judging by its last request or, if it was idle, by when its last
-    /// listener disconnected.
+    /// Returns whether the endpoint had an upstream recently, judging by its last request or, if it was idle, by when
+    /// its last listener disconnected.
     fn had_upstream_recently(&self, route: &RouteId) -> bool {
         let left_recently =
             || self.table.gone_for(&route.endpoint).is_some_and(|gone| gone < recent::RETENTION);
@@ -297,8 +304,8 @@ impl Router {
         }
     }
 
-    /// The reason why [`Router::select`] found no upstream. For [`Failure::NoUpstream`], also how long there has been
-    /// none.
+    /// Returns why [`Router::select`] found no upstream. [`Failure::NoUpstream`] comes with the time since the endpoint
+    /// lost its last listener, if it has none left.
     ///
     /// Listeners of another protocol are never a fallback: raw bytes would bypass all HTTP processing, or a TCP
     /// service would receive HTTP requests.
@@ -309,27 +316,39 @@ impl Router {
     ) -> (Failure, Option<Duration>) {
         let excluded = &attempts.excluded;
         let claim = attempts.claim();
-        let has_other =
-            || RouteId::all(&route.endpoint).iter().any(|other| other != route && self.exists(other));
-        let failure = match route.protocol {
-            _ if self.has_full_tunnel(route, claim, excluded) => Failure::TunnelOverloaded,
-            _ if self.has_full_link(route, claim, excluded) => Failure::LinkOverloaded,
-            _ if !excluded.is_empty() => Failure::Unreachable,
-            _ if self.remote(route, claim).is_some() || self.table.is_unreachable(route) => {
-                Failure::NodeUnreachable
-            }
-            _ if claim.is_some() && self.exists(route) => Failure::NoUpstream,
-            _ if !has_other() => match self.gone_for(&route.endpoint) {
-                Some(gone) => return (Failure::NoUpstream, Some(gone)),
-                None => Failure::EndpointUnknown,
-            },
-            Protocol::Tcp => Failure::NotTcp,
-            Protocol::Http => Failure::NotHttp,
-        };
-        (failure, None)
+        if self.has_full_tunnel(route, claim, excluded) {
+            return (Failure::TunnelOverloaded, None);
+        }
+        if self.has_full_link(route, claim, excluded) {
+            return (Failure::LinkOverloaded, None);
+        }
+        if !excluded.is_empty() {
+            return (Failure::Unreachable, None);
+        }
+        if self.remote(route, claim).is_some() || self.table.is_unreachable(route) {
+            return (Failure::NodeUnreachable, None);
+        }
+        if claim.is_some() && self.exists(route) {
+            return (Failure::NoUpstream, None);
+        }
+
+        let has_other_protocol =
+            RouteId::all(&route.endpoint).iter().any(|other| other != route && self.exists(other));
+        if has_other_protocol {
+            let failure = match route.protocol {
+                Protocol::Tcp => Failure::NotTcp,
+                Protocol::Http => Failure::NotHttp,
+            };
+            return (failure, None);
+        }
+
+        match self.gone_for(&route.endpoint) {
+            Some(gone) => (Failure::NoUpstream, Some(gone)),
+            None => (Failure::EndpointUnknown, None),
+        }
     }
 
-    /// Whether one of the route's listeners on this node checks a password.
+    /// Returns whether one of the route's listeners on this node checks a password.
     pub(crate) fn checks_password(&self, route: &RouteId) -> bool {
         self.registry.lookup(route).is_some_and(|all| all.iter().any(|upstream| upstream.has_basic_auth()))
     }
@@ -342,8 +361,8 @@ impl Router {
         }
     }
 
-    /// Whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to free up,
-    /// because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
+    /// Returns whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to
+    /// free up, because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
     fn is_full(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
         self.has_full_tunnel(route, criteria.claim(), criteria.excluded)
             || self.has_full_link(route, criteria.claim(), criteria.excluded)
@@ -354,6 +373,7 @@ impl Router {
         self.local(route, claim).is_some_and(|all| all.iter().any(|upstream| is_full(&upstream.target)))
     }
 
+    /// Returns whether the path to a node with upstreams is full, or the tenant has used up its share of it.
     fn has_full_link(&self, route: &RouteId, claim: Option<&ClaimedName>, excluded: &[Exclusion]) -> bool {
         let Some(remote) = self.remote(route, claim) else { return false };
         let tenant = self.tenancy.share_of(&route.endpoint.tenant);
@@ -366,8 +386,8 @@ impl Router {
         })
     }
 
-    /// Time since the last listener of the endpoint, or of a wildcard covering it, disconnected. Returns `None` if this
-    /// node has seen none.
+    /// Returns the time since the last listener of the endpoint, or of a wildcard that covers it, disconnected. Returns
+    /// `None` if this node has seen none.
     fn gone_for(&self, endpoint: &EndpointKey) -> Option<Duration> {
         let has_wildcards = self.table.names().has_wildcards();
         let wildcards = has_wildcards.then(|| endpoint.endpoint.wildcards()).into_iter().flatten();
@@ -377,12 +397,12 @@ impl Router {
         all.filter_map(|endpoint| self.table.gone_for(&endpoint)).min()
     }
 
-    /// Whether a listener of exactly this name has been lost.
+    /// Returns whether a listener of exactly this name has been lost.
     pub(crate) fn has_served(&self, endpoint: &EndpointKey) -> bool {
         self.table.gone_for(endpoint).is_some()
     }
 
-    /// The outlier detection settings for local upstreams.
+    /// Returns the outlier detection settings for local upstreams.
     pub(crate) fn rules(&self) -> arc_swap::Guard<Arc<OutlierConfig>> {
         self.registry.rules()
     }
@@ -401,28 +421,29 @@ impl Router {
                 && !target.is_suspect()
                 && required.is_none_or(|key| target.kind().agent_key() == Some(key))
         };
+        let is_reachable = |peer: &RemoteRoute| {
+            let has_path = self.path_to(&peer.node, excluded).is_some_and(|path| {
+                path.good && path.target.has_share(self.tenancy.share_of(&route.endpoint.tenant))
+            });
+            has_path && required.is_none_or(|key| self.is_at(&peer.node.id, route, key))
+        };
+
         let local = self.local(route, attempts.claim());
-        let mut local = local.iter().flat_map(|all| all.iter());
         let remote = self.remote(route, attempts.claim());
-        let mut remote = remote.iter().flat_map(|routes| routes.iter());
         Alternatives {
-            local: local.any(|upstream| available(&upstream.target)),
-            remote: remote.any(|peer| {
-                let has_path = self.path_to(&peer.node, excluded).is_some_and(|path| {
-                    path.good && path.target.has_share(self.tenancy.share_of(&route.endpoint.tenant))
-                });
-                has_path && required.is_none_or(|key| self.is_at(&peer.node.id, route, key))
-            }),
+            local: local.is_some_and(|all| all.iter().any(|upstream| available(&upstream.target))),
+            remote: remote.is_some_and(|all| all.iter().any(is_reachable)),
         }
     }
 
-    /// Whether a new request would find an upstream that is not suspect.
+    /// Returns whether a new request would find an upstream that is not suspect.
     pub(crate) fn can_serve(&self, route: &RouteId) -> bool {
         let alternatives = self.alternatives(route, &Attempts::default());
         alternatives.local || alternatives.remote
     }
 
-    /// The number of healthy upstreams on the node that `selected` leads to. 0 if it is an agent of this node.
+    /// Returns the number of healthy upstreams on the node that `selected` leads to, or 0 if it is an agent of this
+    /// node.
     pub(crate) fn remote_upstreams(&self, route: &RouteId, attempts: &Attempts, selected: &InFlight) -> u32 {
         let Kind::Node { id } = selected.target().kind() else { return 0 };
         let id = selected.through().unwrap_or(id.as_str());
@@ -441,28 +462,39 @@ impl Router {
         criteria: Criteria<'_>,
         remote_retry: RemoteRetry,
     ) -> Option<InFlight> {
-        // A load balancer cuts all of an agent's tunnels at once, so the other nodes' entries may be as stale as this
-        // node's, and the sender may no longer have the body.
-        let may_resume = || !criteria.repeatable && self.registry.disconnected.within(route, self.grace);
-        // The sender may have admitted the request for the last owner.
-        let is_new_owner = || self.owners.has_changed_within(&route.endpoint, self.grace);
-        let is_served_elsewhere = || {
-            let Some(remote) = self.remote(route, criteria.claim()) else { return false };
-            let required = criteria.preference.and_then(AgentPreference::required);
-            required.is_none_or(|key| remote.iter().any(|peer| self.is_at(&peer.node.id, route, key)))
-        };
-        let give_up =
-            || is_served_elsewhere() && !may_resume() || self.is_full(route, criteria) || is_new_owner();
-        let selected = self
-            .pick_or_wait(route, None, || false, || self.pick_local(route, criteria, remote_retry), give_up)
-            .await?;
+        let always_wait = || false;
+        let pick = || self.pick_local(route, criteria, remote_retry);
+        let give_up = || self.should_refuse_relayed(route, criteria);
+        let selected = self.pick_or_wait(route, None, always_wait, pick, give_up).await?;
         if self.owners.has_changed(&route.endpoint, criteria.generation) {
             return None;
         }
         Some(selected)
     }
 
-    /// A node that serves the route, if this one has no listener for it.
+    /// Returns whether a relayed request should be refused now, instead of waiting for a local upstream.
+    fn should_refuse_relayed(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
+        // A load balancer closes all of an agent's tunnels at once, so the other nodes' entries may be as stale as this
+        // node's, and the sender may no longer have the body.
+        let may_resume = || !criteria.repeatable && self.registry.disconnected.within(route, self.grace);
+        if self.is_served_elsewhere(route, criteria) && !may_resume() {
+            return true;
+        }
+        if self.is_full(route, criteria) {
+            return true;
+        }
+        // The sender may have admitted the request for the tenant's previous owner.
+        self.owners.has_changed_within(&route.endpoint, self.grace)
+    }
+
+    /// Returns whether another node has an upstream that the request may go to.
+    fn is_served_elsewhere(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
+        let Some(remote) = self.remote(route, criteria.claim()) else { return false };
+        let required = criteria.preference.and_then(AgentPreference::required);
+        required.is_none_or(|key| remote.iter().any(|peer| self.is_at(&peer.node.id, route, key)))
+    }
+
+    /// Returns a node that serves the route, if this one has no listener for it.
     pub(crate) fn moved_to(&self, route: &RouteId, claim: Option<&ClaimedName>) -> Option<NodeId> {
         if self.local(route, claim).is_some() {
             return None;
@@ -473,21 +505,25 @@ impl Router {
         healthy.min_by_key(|peer| peer.listed.priority).map(|peer| peer.node.id.clone())
     }
 
-    /// The direct link to a node, for a stream on a detour or a resumed tunnel.
+    /// Counts a stream as in flight on the direct link to a node, for a detour or a resumed tunnel. Returns `None`
+    /// unless the link is healthy and has room for the tenant.
     pub(crate) fn link(&self, node: &NodeId, tenant: &Tenant) -> Option<InFlight> {
         let tenant = self.tenancy.share_of(tenant);
-        let (target, _) =
-            self.links.by_id(node).filter(|(target, good)| *good && is_available(&[], target, None))?;
-        target.has_share(tenant).then(|| InFlight::remote(target, Load::default(), None).charged_to(tenant))
+        let (target, is_good) = self.links.by_id(node)?;
+        if !is_good || !is_available(&[], &target, None) || !target.has_share(tenant) {
+            return None;
+        }
+        Some(InFlight::remote(target, Load::default(), None).charged_to(tenant))
     }
 }
 
-/// Whether the target is eligible and has capacity for another request.
+/// Returns whether the target is eligible and has capacity for another request.
 fn is_available(excluded: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
     !target.is_full() && is_eligible(excluded, target, through)
 }
 
-/// Whether the target accepts requests and this path to it is not excluded. It may be full.
+/// Returns whether the target accepts requests and this path is not excluded, even if the target is full. For a detour,
+/// `through` is the final node.
 fn is_eligible(excluded: &[Exclusion], target: &Target, through: Option<&RemoteNode>) -> bool {
     target.accepts()
         && !excluded.iter().any(|exclusion| exclusion.matches(target.id(), through.map(|node| &node.id)))

@@ -19,25 +19,26 @@ use tokio::time::Instant;
 
 use crate::config::HealthConfig;
 
-/// Maximum number of failures tracked. If more occur within the window, it shrinks to cover only these.
+/// The maximum number of failures that are tracked. If more occur within the window, the window shrinks to cover only
+/// the latest.
 const MAX_RECENT: usize = 128;
 
-/// When to eject an upstream, and for how long.
+/// The settings that decide when an upstream is ejected, and for how long.
 #[derive(Debug, Clone)]
 pub(crate) struct OutlierConfig {
-    /// Consecutive failures that cause an ejection. 0 disables the check.
+    /// The number of consecutive failures that causes an ejection. 0 disables the check.
     pub consecutive: u32,
-    /// Failure rate within the window that causes an ejection. 0 disables the check.
+    /// The failure rate within the window that causes an ejection. 0 disables the check.
     pub rate: f64,
-    /// Minimum number of requests in the window for the failure rate to apply.
+    /// The minimum number of requests in the window for the failure rate to apply.
     pub min_requests: u64,
     /// The period over which the failure rate is measured.
     pub window: Duration,
-    /// Duration of the first ejection.
+    /// The duration of the first ejection.
     pub base: Duration,
-    /// Maximum duration of an ejection. Each one lasts twice as long as the previous one.
+    /// The maximum duration of an ejection. Each one lasts twice as long as the previous one.
     pub max: Duration,
-    /// Counts 500 and similar statuses as failures too.
+    /// Whether 500 and similar statuses count as failures too.
     pub eject_on_5xx: bool,
 }
 
@@ -58,13 +59,13 @@ impl From<&HealthConfig> for OutlierConfig {
 /// The kind of a service failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It could not be reached.
+    /// The service could not be reached.
     Unreachable,
-    /// It did not respond in time.
+    /// The service did not respond in time.
     Timeout,
-    /// Its response was truncated or invalid.
+    /// The service's response was truncated or invalid.
     Broken,
-    /// It responded with 502, 503 or 504, or with another 5xx if [`OutlierConfig::eject_on_5xx`] is set.
+    /// The service responded with 502, 503 or 504, or with another 5xx if [`OutlierConfig::eject_on_5xx`] is set.
     Status,
 }
 
@@ -80,14 +81,15 @@ pub(crate) enum Outcome {
 /// The outlier detection state of one upstream.
 #[derive(Debug, Default)]
 pub(crate) struct Health {
+    /// The number of consecutive failures.
     streak: u32,
     /// The success counter at the last failure.
     successes: u64,
     /// The time and success counter of each failure in the window.
     recent: VecDeque<(Instant, u64)>,
-    /// Ejections since the last long healthy period.
+    /// The number of ejections since the last long healthy period.
     ejection_count: u32,
-    /// When it last recovered. After a healthy period longer than [`OutlierConfig::max`], the backoff resets.
+    /// The time of the last recovery. After a healthy period longer than [`OutlierConfig::max`], the backoff resets.
     recovered_at: Option<Instant>,
     ejection: Option<Ejection>,
 }
@@ -97,9 +99,9 @@ pub(crate) struct Health {
 pub(crate) struct Ejection {
     /// The fault of the last request or probe.
     pub fault: Fault,
-    /// When it was first ejected. Failed probes do not change this.
+    /// The time when the upstream was first ejected. Failed probes do not change it.
     pub since: Instant,
-    /// When it becomes half-open.
+    /// The time when the upstream becomes half-open.
     pub until: Instant,
     /// The length of the current ejection period.
     pub duration: Duration,
@@ -110,11 +112,11 @@ pub(crate) struct Ejection {
 /// Whether outlier detection lets requests go to an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HealthState {
-    /// Any request may.
+    /// The upstream takes any request.
     Healthy,
-    /// Only if there is no alternative.
+    /// The upstream takes a request only if there is no alternative.
     Ejected,
-    /// One request may, as a probe. Holds the time since it became half-open.
+    /// The upstream takes one request as a probe. The value is the time since it became half-open.
     HalfOpen(Duration),
 }
 
@@ -122,7 +124,7 @@ impl Fault {
     #[cfg(test)]
     const ALL: [Fault; 4] = [Fault::Unreachable, Fault::Timeout, Fault::Broken, Fault::Status];
 
-    /// The name in status output and metrics.
+    /// Returns the name in status output and metrics.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Fault::Unreachable => "unreachable",
@@ -165,8 +167,10 @@ impl Health {
         may_eject: impl FnOnce() -> bool,
     ) -> bool {
         if self.ejection.is_some() {
-            return false; // sent before the ejection, or as a fallback
+            // The request was sent before the ejection, or as a fallback.
+            return false;
         }
+
         if successes != self.successes {
             self.streak = 0;
             self.successes = successes;
@@ -181,10 +185,13 @@ impl Health {
         {
             self.recent.pop_front();
         }
-        let streak = rules.consecutive > 0 && self.streak >= rules.consecutive;
-        if !(streak || self.exceeds_failure_rate(successes, rules)) || !may_eject() {
+
+        let has_full_streak = rules.consecutive > 0 && self.streak >= rules.consecutive;
+        let is_outlier = has_full_streak || self.exceeds_failure_rate(successes, rules);
+        if !is_outlier || !may_eject() {
             return false;
         }
+
         if self.recovered_at.is_none_or(|recovered_at| now.duration_since(recovered_at) > rules.max) {
             self.ejection_count = 0;
         }
@@ -222,8 +229,10 @@ impl Health {
     /// Starts a probe if the upstream is half-open, and returns the probe timeout. The caller must follow up with
     /// [`Health::probe_passed`], [`Health::probe_failed`] or [`Health::probe_ended`].
     pub(crate) fn begin_probe(&mut self, now: Instant) -> Option<Duration> {
-        let ejection =
-            self.ejection.as_mut().filter(|ejection| !ejection.probing && now >= ejection.until)?;
+        let ejection = self.ejection.as_mut()?;
+        if ejection.probing || now < ejection.until {
+            return None;
+        }
         ejection.probing = true;
         Some(ejection.duration)
     }
@@ -235,8 +244,8 @@ impl Health {
         }
     }
 
-    /// Ends an ejection for timeouts, because a response has arrived after all. Returns whether it did. A probe in flight
-    /// decides by itself.
+    /// Ends an ejection for timeouts, because a response has arrived after all. Returns whether the ejection ended. If
+    /// a probe is in flight, its outcome decides instead.
     pub(crate) fn responded_late(&mut self) -> bool {
         let ends =
             self.ejection.is_some_and(|ejection| ejection.fault == Fault::Timeout && !ejection.probing);
@@ -262,7 +271,7 @@ impl Health {
     }
 }
 
-/// Whether one more of an endpoint's `all` upstreams may be ejected. At least half must remain: a wider failure
+/// Returns whether one more of an endpoint's `all` upstreams may be ejected. At least half must remain: a wider failure
 /// probably has a common cause, and the rest could not carry the load.
 pub(crate) fn within_ejection_limit(all: u64, ejected: u64) -> bool {
     (ejected + 1) * 2 <= all
@@ -316,14 +325,14 @@ mod tests {
     fn success_resets_the_streak_but_not_the_failure_rate() {
         let mut health = Health::default();
         let now = Instant::now();
-        // Two of three fail: never three in a row, but above the failure rate.
+        // Two of three requests fail, which is never three in a row, but is above the failure rate.
         let failures = (0..60u64).filter(|n| n % 3 != 0);
         let successes = |n: u64| n / 3 + 1;
         let ejected_at = failures
             .clone()
             .position(|n| health.failed(Fault::Status, (0, successes(n)), now, &rules(), || true));
         assert_eq!(ejected_at.map(|at| at + 1), Some(14), "14 of 20, starting with a failure");
-        // One of three fails: never ejected.
+        // If one of three requests fails, the upstream is never ejected.
         let mut health = Health::default();
         assert!((0..500).all(|n| !health.failed(Fault::Status, (0, n * 2), now, &rules(), || true)));
         // Failures older than the window do not count, and 31 requests in 30 s are below the minimum.

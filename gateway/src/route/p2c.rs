@@ -31,7 +31,7 @@ pub(super) enum Location<'a> {
     Remote(&'a RemoteRoute),
 }
 
-/// The candidates for a request, by priority.
+/// The candidates for a request, divided by health.
 #[derive(Default)]
 pub(super) struct Choices<'a> {
     pub(super) good: Vec<Candidate<'a>>,
@@ -40,7 +40,8 @@ pub(super) struct Choices<'a> {
 }
 
 impl Candidate<'_> {
-    /// The ring members behind this candidate. `local_member` represents all local agents if they are too many to list.
+    /// Returns the ring members behind this candidate. `local_member` represents all local agents if they are too many
+    /// to list.
     fn members(&self, local_member: Option<RingMember>) -> impl Iterator<Item = RingMember> {
         let (local, remote) = match &self.location {
             Location::Local(_) | Location::HalfOpen(_) => (local_member.or_else(|| self.agent()), None),
@@ -53,7 +54,8 @@ impl Candidate<'_> {
         self.target.kind().agent_key().map(RingMember::Agent)
     }
 
-    /// How many of its agents are among these. A node that has too many to list them counts as having none.
+    /// Returns how many of the candidate's agents are among `keys`. A node that has too many agents to list them counts
+    /// as having none of the keys.
     fn overlap(&self, keys: &[u32]) -> Overlap {
         let is_among = |member| matches!(member, RingMember::Agent(key) if keys.contains(&key));
         if !self.members(None).any(is_among) {
@@ -66,6 +68,7 @@ impl Candidate<'_> {
     }
 }
 
+/// How many of a candidate's agents a request avoids. The order of the variants is that of preference.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Overlap {
     None,
@@ -73,8 +76,8 @@ enum Overlap {
     All,
 }
 
-/// Keeps the candidates that are least likely to lead to the `avoided` agents. A node that has one of them may have
-/// ejected its others since it has listed them.
+/// Keeps the candidates that are least likely to lead to the `avoided` agents. A node that lists one of those among
+/// others is not safe, because it may have ejected the others since.
 pub(super) fn avoid(candidates: &mut Vec<Candidate<'_>>, avoided: &[u32]) {
     if avoided.is_empty() {
         return;
@@ -87,9 +90,11 @@ pub(super) fn avoid(candidates: &mut Vec<Candidate<'_>>, avoided: &[u32]) {
 pub(super) fn by_load(mut candidates: Vec<Candidate<'_>>) -> Option<Candidate<'_>> {
     let first = draw(&mut candidates)?;
     let Some(second) = draw(&mut candidates) else { return Some(first) };
-    // a / wa <= b / wb, without dividing
-    let load = |of: &Candidate, other: &Candidate| of.load.load(Relaxed) as u64 * u64::from(other.weight);
-    Some(if load(&first, &second) <= load(&second, &first) { first } else { second })
+
+    // Cross-multiplying compares the loads per weight without dividing.
+    let first_load = first.load.load(Relaxed) as u64 * u64::from(second.weight);
+    let second_load = second.load.load(Relaxed) as u64 * u64::from(first.weight);
+    Some(if first_load <= second_load { first } else { second })
 }
 
 /// Removes and returns the candidate for the agent that owns the key: a local tunnel, else the least loaded node.
@@ -108,9 +113,13 @@ pub(super) fn by_key<'a>(
         // This node is a single member of the cluster-wide ring. A second ring selects among its agents.
         owner = rings.owner(candidates.iter().filter_map(Candidate::agent).collect(), key)?;
     }
-    let reaches_owner = |candidate: &Candidate| match owner_is_local {
-        true => candidate.agent() == Some(owner),
-        false => candidate.members(local_member).any(|member| member == owner),
+
+    let reaches_owner = |candidate: &Candidate| {
+        if owner_is_local {
+            candidate.agent() == Some(owner)
+        } else {
+            candidate.members(local_member).any(|member| member == owner)
+        }
     };
     let matching = candidates.iter().enumerate().filter(|(_, candidate)| reaches_owner(candidate));
     let (at, _) =
@@ -120,15 +129,18 @@ pub(super) fn by_key<'a>(
 
 /// Removes and returns a random candidate, with probability proportional to its weight.
 fn draw<'a>(candidates: &mut Vec<Candidate<'a>>) -> Option<Candidate<'a>> {
-    let total: u64 = candidates.iter().map(|c| u64::from(c.weight)).sum();
+    let total: u64 = candidates.iter().map(|candidate| u64::from(candidate.weight)).sum();
     if total == 0 {
         return None;
     }
-    let mut at = rand::rng().random_range(0..total);
-    let index = candidates.iter().position(|c| {
-        let hit = at < u64::from(c.weight);
-        at = at.saturating_sub(u64::from(c.weight));
-        hit
-    })?;
-    Some(candidates.swap_remove(index))
+
+    let mut remaining = rand::rng().random_range(0..total);
+    for index in 0..candidates.len() {
+        let weight = u64::from(candidates[index].weight);
+        if remaining < weight {
+            return Some(candidates.swap_remove(index));
+        }
+        remaining -= weight;
+    }
+    None
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_policy::share::Tenant;
 use piko_wire::RouteId;
 use tokio::time::Instant;
 
@@ -35,9 +36,9 @@ pub(super) enum RemoteAgents {
     NoPath,
     /// The same agents are connected to this node, which saves a hop.
     AlsoLocal,
-    /// A healthy candidate.
+    /// The agents and their path are healthy.
     Good(NodePath, u32),
-    /// A fallback, used only if no candidate is healthy.
+    /// The agents are ejected or their path is suspect, so they are used only if no candidate is healthy.
     Ejected(NodePath, u32),
 }
 
@@ -59,6 +60,7 @@ impl Router {
                 return picked;
             }
         }
+
         if let Some(probe) = self.add_local(&mut choices, &local, criteria, priority) {
             return Some(probe);
         }
@@ -70,25 +72,30 @@ impl Router {
         {
             return Some(probe);
         }
+
         let remote = self.remote(route, criteria.claim());
-        let mut remote = remote.iter().flat_map(|routes| routes.iter());
-        let better_elsewhere =
-            remote_retry != RemoteRetry::Impossible && remote.any(|peer| peer.listed.good() > 0);
-        if better_elsewhere { None } else { self.choose_fallback(choices, criteria, None) }
+        let has_healthy_remote = remote.is_some_and(|all| all.iter().any(|peer| peer.listed.good() > 0));
+        if has_healthy_remote && remote_retry != RemoteRetry::Impossible {
+            return None;
+        }
+        self.choose_fallback(choices, criteria, None)
     }
 
+    /// Picks an upstream on any node without waiting: a probe if one is due, else a healthy one, else a fallback.
     pub(super) fn pick(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
         let local = self.local(route, criteria.claim());
         let remote = self.remote(route, criteria.claim());
-        // Fast path for a single local upstream. Even a suspect tunnel is used, since there is no other.
-        if let (Some(local), None) = (&local, &remote)
-            && let [only] = &local[..]
+        // A single local upstream needs no comparison. Even a suspect tunnel is used, since there is no other.
+        if remote.is_none()
+            && let Some([only]) = local.as_deref()
             && only.status() == UpstreamStatus::Healthy
         {
-            return criteria
-                .is_available(&only.target)
-                .then(|| InFlight::local(&self.registry, only.clone(), None));
+            if !criteria.is_available(&only.target) {
+                return None;
+            }
+            return Some(InFlight::local(&self.registry, only.clone(), None));
         }
+
         let remote = remote.as_deref().unwrap_or_default();
         let priority =
             self.active_priority(local.as_deref().unwrap_or_default(), remote, &[], criteria.excluded);
@@ -98,36 +105,49 @@ impl Router {
         {
             return Some(probe);
         }
-        let is_local = |candidate: &&Candidate| matches!(candidate.location, Location::Local(_));
-        let local_agents = choices.good.iter().filter(is_local);
-        let local_agents: Vec<_> =
-            local_agents.filter_map(|candidate| candidate.target.kind().agent_key()).collect();
-        for candidate in &mut choices.good {
-            candidate.weight = weight::local(candidate.target.kind().agent_key(), &local_agents);
-        }
+        let local_agents = weigh_local(&mut choices.good);
         let tenant = self.tenancy.share_of(&route.endpoint.tenant);
+        self.add_remote(&mut choices, remote, &local_agents, criteria, priority, tenant);
+
+        let local_member = match &local {
+            Some(local) if criteria.key.is_some() => self.local_ring_member(local),
+            _ => None,
+        };
+        let chosen = match self.choose_healthy(&mut choices, criteria, local_member) {
+            Some(healthy) => healthy,
+            None => self.choose_fallback(choices, criteria, local_member)?,
+        };
+        Some(chosen.charged_to(tenant))
+    }
+
+    /// Adds the other nodes up to `priority` to `choices`, unless the tenant has used up its share of the link.
+    fn add_remote<'a>(
+        &self,
+        choices: &mut Choices<'a>,
+        remote: &'a [RemoteRoute],
+        local_agents: &[u32],
+        criteria: Criteria<'_>,
+        priority: u8,
+        tenant: Option<&Tenant>,
+    ) {
         for peer in remote.iter().filter(|peer| peer.listed.priority <= priority) {
-            let (list, NodePath { target, through, .. }, weight) =
-                match self.remote_agents(peer, remote, &local_agents, criteria.excluded) {
-                    RemoteAgents::NoPath | RemoteAgents::AlsoLocal => continue,
-                    RemoteAgents::Good(path, weight) => (&mut choices.good, path, weight),
-                    RemoteAgents::Ejected(path, weight) => (&mut choices.fallback, path, weight),
-                };
-            if !target.has_share(tenant) {
+            let (list, path, weight) = match self.remote_agents(peer, remote, local_agents, criteria.excluded)
+            {
+                RemoteAgents::NoPath | RemoteAgents::AlsoLocal => continue,
+                RemoteAgents::Good(path, weight) => (&mut choices.good, path, weight),
+                RemoteAgents::Ejected(path, weight) => (&mut choices.fallback, path, weight),
+            };
+            if !path.target.has_share(tenant) {
                 continue;
             }
             list.push(Candidate {
-                target,
+                target: path.target,
                 weight,
                 load: peer.load.clone(),
                 location: Location::Remote(peer),
-                through,
+                through: path.through,
             });
         }
-        let local_member = criteria.key.and(local.as_deref()).and_then(|local| self.local_ring_member(local));
-        self.choose_healthy(&mut choices, criteria, local_member)
-            .or_else(|| self.choose_fallback(choices, criteria, local_member))
-            .map(|chosen| chosen.charged_to(tenant))
     }
 
     /// Classifies another node's agents as candidates for a request.
@@ -139,16 +159,19 @@ impl Router {
         excluded: &[Exclusion],
     ) -> RemoteAgents {
         let Some(path) = self.path_to(&peer.node, excluded) else { return RemoteAgents::NoPath };
-        let good = weight::remote(peer, all, local_agents);
-        match good {
+        let weight = weight::remote(peer, all, local_agents);
+        match weight {
             0 if peer.listed.good() > 0 => RemoteAgents::AlsoLocal,
-            1.. if path.good && !path.target.is_suspect() => RemoteAgents::Good(path, good),
+            1.. if path.good && !path.target.is_suspect() => RemoteAgents::Good(path, weight),
             _ => RemoteAgents::Ejected(path, peer.listed.upstreams),
         }
     }
 
-    /// Adds the local upstreams up to `priority` to `choices`. Returns early if the request can probe a half-open one.
-    /// A sticky request probes only the agent that owns its key, which is decided later, or one that is preferred to it.
+    /// Adds the local upstreams up to `priority` to `choices`. If the request can probe a half-open one, this starts
+    /// the probe and returns it instead.
+    ///
+    /// A sticky request probes only an upstream with a lower priority number, or the agent that owns its key.
+    /// [`Router::choose_healthy`] finds that owner later.
     fn add_local(
         &self,
         choices: &mut Choices<'_>,
@@ -192,8 +215,10 @@ impl Router {
         let Some(key) = criteria.key else {
             p2c::avoid(&mut choices.good, criteria.avoided());
             distance::prefer_near(&mut choices.good);
-            return p2c::by_load(std::mem::take(&mut choices.good)).map(|chosen| self.enter(chosen));
+            let chosen = p2c::by_load(std::mem::take(&mut choices.good))?;
+            return Some(self.enter(chosen));
         };
+
         while let Some(chosen) = p2c::by_key(&self.rings, key, local_member, &mut choices.good) {
             let Location::HalfOpen(upstream) = &chosen.location else { return Some(self.enter(chosen)) };
             match self.begin_probe(upstream, criteria) {
@@ -204,7 +229,7 @@ impl Router {
         None
     }
 
-    /// Chooses a fallback candidate.
+    /// Chooses among the ejected and suspect candidates, when none is healthy.
     fn choose_fallback(
         &self,
         mut choices: Choices<'_>,
@@ -215,10 +240,10 @@ impl Router {
             Some(key) => p2c::by_key(&self.rings, key, local_member, &mut choices.fallback),
             None => p2c::by_load(choices.fallback),
         };
-        chosen.map(|chosen| self.enter(chosen))
+        Some(self.enter(chosen?))
     }
 
-    /// This node's ring member, if it has too many agents to list them to other nodes.
+    /// Returns this node's ring member, if it has too many agents to list them to other nodes.
     fn local_ring_member(&self, local: &[Arc<Upstream>]) -> Option<RingMember> {
         let listed = registry::listed(local);
         let unlisted = listed.good() > 0 && listed.agents().next().is_none();
@@ -242,12 +267,16 @@ impl Router {
         criteria: Criteria<'_>,
         priority: u8,
     ) -> Option<InFlight> {
-        let mut half_open = local.iter().filter(|upstream| {
-            upstream.priority <= priority
+        for upstream in local.iter() {
+            if upstream.priority <= priority
                 && criteria.is_available(&upstream.target)
                 && CandidateState::of(upstream) == CandidateState::HalfOpen
-        });
-        half_open.find_map(|upstream| self.probe(upstream))
+                && let Some(probe) = self.probe(upstream)
+            {
+                return Some(probe);
+            }
+        }
+        None
     }
 
     fn probe(&self, upstream: &Arc<Upstream>) -> Option<InFlight> {
@@ -255,6 +284,7 @@ impl Router {
         Some(InFlight::local(&self.registry, upstream.clone(), Some(timeout)))
     }
 
+    /// Counts the request as in flight at the chosen candidate.
     fn enter(&self, chosen: Candidate<'_>) -> InFlight {
         match chosen.location {
             Location::Local(upstream) | Location::HalfOpen(upstream) => {
@@ -264,24 +294,37 @@ impl Router {
         }
     }
 
-    /// The best path to a node: its direct link if healthy, else the least loaded healthy link to a node that is linked
-    /// to it, else the suspect direct link. Returns `None` if none is available.
+    /// Returns the best path to a node: its direct link if healthy, else the least loaded healthy link to a node that
+    /// is linked to it, else the suspect direct link, or `None` if none is available.
     pub(super) fn path_to(&self, node: &Arc<RemoteNode>, excluded: &[Exclusion]) -> Option<NodePath> {
         let available = |target: &Arc<Target>| is_available(excluded, target, None);
         if let Some(target) = self.links.good(node) {
             return available(&target).then_some(NodePath { target, through: None, good: true });
         }
+
         let detours = self.table.linked_to(node).into_iter().filter_map(|via| self.links.good(&via));
         let available_detour = |target: &Arc<Target>| is_available(excluded, target, Some(node));
         if let Some(target) = detours.filter(available_detour).min_by_key(|target| target.inflight()) {
             return Some(NodePath { target, through: Some(node.clone()), good: true });
         }
+
         let target = self.links.target(node).filter(available)?;
         Some(NodePath { target, through: None, good: false })
     }
 }
 
-/// Whether a half-open upstream has waited [`PROBE_WAIT`] for a repeatable request.
+/// Weighs the local candidates so that an agent with several tunnels counts once. Returns the agent key of each healthy
+/// one.
+fn weigh_local(candidates: &mut [Candidate<'_>]) -> Vec<u32> {
+    let healthy = candidates.iter().filter(|candidate| matches!(candidate.location, Location::Local(_)));
+    let agents: Vec<_> = healthy.filter_map(|candidate| candidate.target.kind().agent_key()).collect();
+    for candidate in candidates {
+        candidate.weight = weight::local(candidate.target.kind().agent_key(), &agents);
+    }
+    agents
+}
+
+/// Returns whether a half-open upstream has waited [`PROBE_WAIT`] for a repeatable request.
 fn is_overdue(upstream: &Upstream) -> bool {
     let state = upstream.health.lock().state(Instant::now());
     matches!(state, HealthState::HalfOpen(since) if since >= PROBE_WAIT)

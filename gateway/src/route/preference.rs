@@ -1,8 +1,9 @@
 //! The agents that a request prefers or avoids: a plugin's `set-upstream`, those that a retry has left, and those
 //! that have claimed its host or port.
 //!
-//! Agents are identified by their [keys](super::target::agent_key). A relaying node gets the preference as further values
-//! of [`AFFINITY`], since nodes of earlier releases remove that header and would pass a new one on to the service.
+//! Agents are identified by their [keys](super::target::agent_key). A relaying node gets the preference as further
+//! values of [`AFFINITY`], since nodes of earlier releases remove that header and would pass a new one on to the
+//! service.
 
 use std::sync::Arc;
 
@@ -16,18 +17,20 @@ const PREFER: &str = "prefer";
 const REQUIRE: &str = "require";
 const AVOID: &str = "avoid";
 const CLAIM: &str = "claim";
-/// Maximum agents to avoid. Five attempts of a plugin, at six upstreams each, stay below it.
+/// The maximum number of agents to avoid. Five attempts of a plugin, at six upstreams each, stay below it.
 const MAX_AVOIDED: usize = 32;
 /// No agent has this key.
 const NO_AGENT: u32 = 0;
 
-/// What a request asks of the choice among its endpoint's agents.
+/// A request's constraints on the choice among its endpoint's agents.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct AgentPreference {
     pub(crate) chosen: Option<ChosenAgent>,
-    /// They get the request only if no other healthy agent can, or if its affinity key selects one of them.
+    /// The keys of the agents to avoid. Such an agent gets the request only if no other healthy agent can, or if the
+    /// request's affinity key selects it.
     pub(crate) avoided: Vec<u32>,
-    /// Listeners that have claimed only other hosts or ports do not get the request.
+    /// The host or port that the request has arrived by. Listeners that have claimed only others do not get the
+    /// request.
     pub(crate) claim: Option<ClaimedName>,
 }
 
@@ -39,13 +42,14 @@ pub(crate) struct ChosenAgent {
     pub(crate) is_strict: bool,
 }
 
-/// The ID by which plugins know the agent with this key.
+/// Returns the ID by which plugins know the agent with this key.
 pub(crate) fn agent_id(key: u32) -> SmolStr {
     format_smolstr!("{key:08x}")
 }
 
 impl ChosenAgent {
-    /// `id` may come from a client. One that is not an [`agent_id`] selects no agent.
+    /// Chooses the agent with this ID, which may come from a client. A string that is not an [`agent_id`] selects no
+    /// agent.
     pub(crate) fn new(id: &str, is_strict: bool) -> ChosenAgent {
         ChosenAgent { key: parse_id(id).unwrap_or(NO_AGENT), is_strict }
     }
@@ -83,17 +87,18 @@ impl AgentPreference {
         preference.into_option()
     }
 
-    /// Returns `None` if the request prefers nothing, as most do.
+    /// Boxes the preference, or returns `None` if the request prefers nothing, as most do.
     pub(crate) fn into_option(self) -> Option<Box<AgentPreference>> {
         (self != AgentPreference::default()).then(|| Box::new(self))
     }
 
-    /// The key of the only agent that may serve the request, if there is one.
+    /// Returns the key of the only agent that may serve the request, if there is one.
     pub(crate) fn required(&self) -> Option<u32> {
         self.chosen.filter(|chosen| chosen.is_strict).map(|chosen| chosen.key)
     }
 }
 
+/// Parses an [`agent_id`], and rejects any other spelling of the same key.
 fn parse_id(id: &str) -> Option<u32> {
     u32::from_str_radix(id, 16).ok().filter(|key| agent_id(*key) == id)
 }

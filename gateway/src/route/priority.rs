@@ -1,4 +1,4 @@
-//! Priorities. An upstream gets requests only while none with a lower number is usable, on any node.
+//! The priorities of upstreams. An upstream gets requests only while none with a lower number is usable, on any node.
 
 use std::sync::Arc;
 
@@ -11,10 +11,11 @@ use super::{Criteria, Exclusion, RemoteRetry, Router, is_eligible};
 use crate::cluster::RemoteRoute;
 
 impl Router {
-    /// The highest priority number that may take a request: that of the most preferred usable upstream. If none is
-    /// usable, all are fallbacks.
+    /// Returns the highest priority number that may take a request: that of the most preferred usable upstream. If none
+    /// is usable, all are fallbacks.
     ///
-    /// A full tunnel counts as usable, since load is no reason to fail over. Remote agents in `local_agents` are ignored.
+    /// A full tunnel counts as usable, since load is no reason to fail over. Remote agents in `local_agents` are
+    /// ignored.
     pub(super) fn active_priority(
         &self,
         local: &[Arc<Upstream>],
@@ -25,6 +26,7 @@ impl Router {
         if !has_standby(local) && remote.iter().all(|peer| peer.listed.priority == 0) {
             return 0;
         }
+
         let here = local.iter().filter(|upstream| {
             CandidateState::of(upstream) == CandidateState::Good
                 && is_eligible(excluded, &upstream.target, None)
@@ -37,11 +39,11 @@ impl Router {
         priorities.min().unwrap_or(u8::MAX)
     }
 
-    /// The active priority for a request that another node relayed.
+    /// Returns the active priority for a request that another node relayed.
     ///
-    /// That node has compared the nodes, and its table may be newer, so a first attempt considers only local upstreams.
-    /// A retry defers to preferred agents elsewhere if the sender can still reach them. This node's own agents
-    /// do not count there: their other tunnels lead to the same services.
+    /// The sending node has compared the nodes, and its table may be newer, so a first attempt considers only local
+    /// upstreams. A retry defers to preferred agents elsewhere if the sender can still reach them. This node's own
+    /// agents do not count there: their other tunnels lead to the same services.
     pub(super) fn relayed_priority(
         &self,
         route: &RouteId,
@@ -52,6 +54,7 @@ impl Router {
         if !has_standby(local) {
             return 0;
         }
+
         let excluded = criteria.excluded;
         let may_defer = !excluded.is_empty() && remote_retry == RemoteRetry::Possible;
         let remote = if may_defer { self.remote(route, criteria.claim()) } else { None };

@@ -10,10 +10,10 @@ use tokio::time::Instant;
 
 /// How long an endpoint counts as recent after its last request was routed.
 pub(super) const RETENTION: Duration = Duration::from_secs(30);
-/// Maximum number of endpoints. Expired entries are evicted when it is reached.
+/// The maximum number of endpoints. Expired entries are evicted when it is reached.
 const CAPACITY: usize = 100_000;
 
-/// Maps each route to when it last had an upstream, in milliseconds since `start`.
+/// The time when each route last had an upstream, in milliseconds since `start`.
 pub(super) struct Recent {
     start: Instant,
     seen: RwLock<HashMap<RouteId, AtomicU64>>,
@@ -33,6 +33,7 @@ impl Recent {
             seen.store(now, Relaxed);
             return;
         }
+
         let mut seen = self.seen.write();
         if seen.len() >= CAPACITY {
             // Another thread may have stored a time later than `now`, hence the `min`.
@@ -44,11 +45,12 @@ impl Recent {
         }
     }
 
-    /// Whether the endpoint had an upstream within [`RETENTION`].
+    /// Returns whether the endpoint had an upstream within [`RETENTION`].
     pub(super) fn contains(&self, route: &RouteId) -> bool {
         self.within(route, RETENTION)
     }
 
+    /// Returns whether the route was touched within the last `time`.
     pub(super) fn within(&self, route: &RouteId, time: Duration) -> bool {
         let now = self.now();
         let seen = self.seen.read();

@@ -7,10 +7,10 @@ use http::HeaderMap;
 use piko_wire::framing::content_length;
 use piko_wire::headers::FINAL_ATTEMPT;
 
-/// Maximum bytes of a request body that a node buffers for retries.
+/// The maximum size of a request body that a node buffers for retries, in bytes.
 pub(crate) const MAX_RETRY_BUFFER: usize = 64 << 10;
 
-/// Whether a request declares a body that is buffered whole.
+/// Returns whether a request declares a body that is buffered whole.
 pub(crate) fn fits_retry_buffer(headers: &HeaderMap) -> bool {
     matches!(content_length(headers), Ok(Some(length)) if length <= MAX_RETRY_BUFFER as u64)
 }
@@ -18,7 +18,7 @@ pub(crate) fn fits_retry_buffer(headers: &HeaderMap) -> bool {
 /// Whether the sending node can retry a refused request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RemoteRetry {
-    /// It can retry at another upstream.
+    /// The sending node can retry at another upstream.
     Possible,
     /// The body may exceed the retry buffer before the refusal arrives, so the request probes a half-open upstream
     /// instead.

@@ -9,12 +9,12 @@ use piko_policy::Failure;
 use piko_wire::failure::AgentFailure;
 use piko_wire::{DestinationAddr, headers};
 
-/// Maximum attempts per request, including the first. When a node is killed, its link, a detour to it and the last
-/// lanes of both may fail in succession within a millisecond.
+/// The maximum number of attempts per request, including the first. When a node is killed, its link, a detour to it and
+/// the last lanes of both may fail in succession within a millisecond.
 pub(crate) const MAX_ATTEMPTS: usize = 6;
 
-/// Maximum attempts for a request that may have reached a service, so that one that crashes agents cannot take down all
-/// of them.
+/// The maximum number of attempts for a request that may have reached a service, so that a request that crashes agents
+/// cannot take down all of them.
 const MAX_REPEATS: usize = 3;
 
 /// How far an upstream got with a request before it failed.
@@ -42,7 +42,7 @@ pub(crate) enum FailurePoint {
 }
 
 impl FailurePoint {
-    /// Whether it is certain that no service received the request.
+    /// Returns whether it is certain that no service received the request.
     pub(crate) fn is_unprocessed(self) -> bool {
         matches!(self, FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached)
     }
@@ -55,11 +55,11 @@ pub(crate) struct RetryFacts {
     pub(crate) idempotent: bool,
     /// All of the body read so far is still buffered.
     pub(crate) replayable: bool,
-    /// Attempts so far.
+    /// The number of attempts so far.
     pub(crate) attempts: usize,
 }
 
-/// How far a request got before its stream failed, and the error for the client.
+/// Returns how far a request got before its stream failed, and the error for the client.
 pub(crate) fn classify(error: &StreamError) -> (FailurePoint, Failure) {
     match error.kind() {
         StreamErrorKind::Refused => (FailurePoint::Refused, Failure::Unreachable),
@@ -71,7 +71,8 @@ pub(crate) fn classify(error: &StreamError) -> (FailurePoint, Failure) {
     }
 }
 
-/// Whether a response says that this agent does not reach a destination. Another may have a different list or network.
+/// Returns whether a response reports that its agent cannot reach the destination. Another agent may have a different
+/// allow list or network.
 pub(crate) fn missed_destination(response: &HeaderMap, destination: Option<&DestinationAddr>) -> bool {
     match response.get(headers::ERROR).and_then(|code| AgentFailure::of(code.as_bytes())) {
         Some(AgentFailure::DestinationNotAllowed | AgentFailure::InvalidDestination) => true,
@@ -81,7 +82,7 @@ pub(crate) fn missed_destination(response: &HeaderMap, destination: Option<&Dest
     }
 }
 
-/// Whether the request may be retried at another upstream.
+/// Returns whether the request may be retried at another upstream.
 pub(crate) fn may_retry(point: FailurePoint, request: RetryFacts) -> bool {
     let allowed = match point {
         FailurePoint::NothingSent | FailurePoint::Refused | FailurePoint::NotReached => {

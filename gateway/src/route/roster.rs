@@ -1,8 +1,8 @@
 //! The agents of other nodes, beyond those that gossip lists.
 //!
-//! A listing names only the healthy agents of the best priority, and none if there are more than eight. A node asks for
-//! the whole roster when a plugin needs another agent, and keeps it for as long as the listing stays the same. It
-//! does the same for the upstreams that may serve a claimed host or port.
+//! A listing names only the healthy agents of the best priority, and none if there are more than eight. A node queries
+//! the whole roster when a plugin needs another agent, and keeps it for as long as the listing stays the same. It also
+//! queries and keeps the upstreams that may serve a claimed host or port.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,18 +19,19 @@ use tokio::time::{Instant, timeout};
 use crate::cluster::{MAX_AGENTS, RemoteNode, RemoteRoute};
 use crate::names::Resource;
 
-/// A roster is not requested again sooner, however many requests name an unknown agent.
+/// The minimum time between two queries for a roster, however many requests name an unknown agent.
 pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
-/// A node that takes longer counts as having only the agents in its listing.
+/// The timeout of a query. A node that takes longer counts as having only the agents in its listing.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum rosters that a node keeps.
+/// The maximum number of rosters that a node keeps.
 const MAX_ROSTERS: usize = 4096;
 
-/// Asks a node for its agents on a route. The result is `None` if it does not respond, or is of an earlier release.
+/// A function that queries a node for its agents on a route. The result is `None` if the node does not respond, or runs
+/// a release without this query.
 pub(crate) type FetchRoster =
     Box<dyn Fn(Arc<RemoteNode>, RosterQuery) -> BoxFuture<'static, Option<Vec<RosterEntry>>> + Send + Sync>;
 
-/// The upstreams that a node is asked for.
+/// A query for some of a node's upstreams.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct RosterQuery {
     pub(crate) route: RouteId,
@@ -47,7 +48,7 @@ impl RosterQuery {
 /// One upstream of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RosterEntry {
-    /// The key of its agent.
+    /// The key of the upstream's agent.
     pub(crate) key: u32,
     pub(crate) priority: u8,
     pub(crate) is_healthy: bool,
@@ -83,7 +84,8 @@ impl Rosters {
         Rosters { fetch, known: Mutex::default() }
     }
 
-    /// The upstreams of another node that its listing names, and those in its last roster that `filter` accepts.
+    /// Returns the upstreams of another node that `filter` accepts, from its listing and from its last roster. An
+    /// upstream may appear twice.
     pub(super) fn entries(
         &self,
         peer: &RemoteRoute,
@@ -101,12 +103,12 @@ impl Rosters {
         entries
     }
 
-    /// The node's last response to the query, if its listing has not changed since.
+    /// Returns the node's last response to the query, if its listing has not changed since.
     pub(super) fn response(&self, peer: &RemoteRoute, query: &RosterQuery) -> Option<Arc<[RosterEntry]>> {
         self.current(peer, query)?.entries()
     }
 
-    /// Whether [`Rosters::refresh`] would return at once.
+    /// Returns whether [`Rosters::refresh`] would return at once.
     pub(super) fn is_fresh(&self, peer: &RemoteRoute, query: &RosterQuery) -> bool {
         self.current(peer, query).is_some_and(|roster| roster.response.initialized() && !roster.is_due())
     }
@@ -120,15 +122,14 @@ impl Rosters {
         self.renew(peer, query).response.get_or_init(fetch).await;
     }
 
+    /// Returns the roster that was requested for the node's current listing, if there is one.
     fn current(&self, peer: &RemoteRoute, query: &RosterQuery) -> Option<Arc<Roster>> {
         let known = self.known.lock();
-        known
-            .get(&(peer.node.id.clone(), query.clone()))
-            .filter(|roster| roster.listed == peer.listed)
-            .cloned()
+        let roster = known.get(&(peer.node.id.clone(), query.clone()))?;
+        if roster.listed == peer.listed { Some(roster.clone()) } else { None }
     }
 
-    /// The roster to wait for. It is a new one if the last is outdated.
+    /// Returns the roster to wait for, which is a new one if the last is outdated.
     fn renew(&self, peer: &RemoteRoute, query: &RosterQuery) -> Arc<Roster> {
         let key = (peer.node.id.clone(), query.clone());
         let mut known = self.known.lock();
@@ -141,8 +142,9 @@ impl Rosters {
             }
             previous = roster.entries();
         }
+
         if known.len() >= MAX_ROSTERS {
-            // Each one costs only a query to restore.
+            // Clearing all rosters is cheap, since each costs only a query to restore.
             known.clear();
         }
         let roster = Arc::new(Roster { listed: peer.listed, response: OnceCell::new(), previous });
@@ -151,12 +153,13 @@ impl Rosters {
     }
 }
 
-/// The listing of a node with these upstreams.
+/// Returns the listing of a node with these upstreams.
 pub(super) fn summarize(all: &[RosterEntry]) -> Listing {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let healthy = || all.iter().filter(|entry| entry.is_healthy);
     let lowest = healthy().map(|entry| entry.priority).min();
     let priority = lowest.or_else(|| all.iter().map(|entry| entry.priority).min()).unwrap_or_default();
+
     let mut keys =
         Vec::from_iter(healthy().filter(|entry| entry.priority == priority).map(|entry| entry.key));
     keys.sort_unstable();
@@ -165,16 +168,17 @@ pub(super) fn summarize(all: &[RosterEntry]) -> Listing {
     if keys.len() <= MAX_AGENTS {
         agents[..keys.len()].copy_from_slice(&keys);
     }
+
     let out = count(all.len() - healthy().count());
     Listing { upstreams: count(all.len()), out, agents, priority, duplicates: 0 }
 }
 
-/// Whether the node may have an agent that this listing does not name.
+/// Returns whether the node may have an agent that this listing does not name.
 pub(super) fn is_partial(listed: &Listing) -> bool {
     listed.upstreams as usize > listed.agents().count()
 }
 
-/// Whether the listing leaves out even the healthy agents, because there are too many.
+/// Returns whether the listing leaves out even the healthy agents, because there are too many.
 pub(super) fn lacks_healthy(listed: &Listing) -> bool {
     listed.good() > 0 && listed.agents().next().is_none()
 }

@@ -1,19 +1,19 @@
-//! The first moments of a node that starts alone. Its agents have yet to reconnect, so a host may seem unknown, or lead to
-//! a wildcard or a standby, only because the right agent is a little later than the others.
+//! The first moments of a node that starts alone. Its agents have yet to reconnect, so a host may seem unknown, or lead
+//! to a wildcard or a standby, only because the right agent is a little later than the others.
 
 use std::sync::OnceLock;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-/// Running agents dial at least every 2 s during a restart. A longer hold would only delay the clients of those that are
-/// back.
+/// The longest time that a client is held. Running agents dial at least every 2 s during a restart, so a longer hold
+/// would only delay the clients of those that are back.
 const MAX_HOLD: Duration = Duration::from_secs(3);
 
-/// `proxy.endpoint_grace`, counted from the moment at which the ports open.
+/// The period of `proxy.endpoint_grace` that begins when the ports open.
 pub(crate) struct StartupGrace {
     grace: Duration,
-    /// This stays unset on a node that has joined others, whose table is complete.
+    /// The start of the period. It stays unset on a node that has joined others, whose table is complete.
     started_at: OnceLock<Instant>,
 }
 
@@ -34,12 +34,12 @@ impl StartupGrace {
         if Instant::now() >= end {
             return false;
         }
-        // Boxed, so that the timer takes no room in the future of every connection.
+        // The box keeps the timer out of the future of every connection.
         Box::pin(sleep_until(end)).await;
         true
     }
 
-    /// Whether any endpoint may still get its first upstream.
+    /// Returns whether any endpoint may still get its first upstream.
     pub(super) fn is_active(&self) -> bool {
         self.started_at.get().is_some_and(|at| at.elapsed() < self.grace)
     }

@@ -5,17 +5,17 @@ use super::upstream::{Upstream, UpstreamStatus};
 /// The state of a candidate, independent of any request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CandidateState {
-    /// Receives its share of requests.
+    /// The candidate receives its share of requests.
     Good,
-    /// Healthy, but unused while an upstream with a lower priority number is usable.
+    /// The candidate is healthy, but unused while an upstream with a lower priority number is usable.
     Standby,
-    /// Healthy, but behind a far link, and unused while a nearer upstream has room.
+    /// The candidate is healthy, but is behind a far link, and unused while a nearer upstream has room.
     Far,
-    /// Was ejected and awaits a probe.
+    /// The candidate was ejected and awaits a probe.
     HalfOpen,
-    /// Used only if no candidate is healthy.
+    /// The candidate is ejected, and is used only if none is healthy.
     Ejected,
-    /// The tunnel or link has an overdue ping. Used only if no candidate is healthy.
+    /// The tunnel or link has an overdue ping, so the candidate is used only if none is healthy.
     Suspect,
     /// The agent or node is draining and accepts no new requests.
     Leaving,
@@ -26,7 +26,7 @@ pub(crate) enum CandidateState {
 }
 
 impl CandidateState {
-    /// The state of a local upstream.
+    /// Returns the state of a local upstream.
     pub(crate) fn of(upstream: &Upstream) -> CandidateState {
         match upstream.status() {
             _ if !upstream.target.accepts() => CandidateState::Leaving,
@@ -37,7 +37,7 @@ impl CandidateState {
         }
     }
 
-    /// The name in JSON output, which must stay stable.
+    /// Returns the name in JSON output, which must stay stable.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             CandidateState::Good => "good",

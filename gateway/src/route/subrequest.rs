@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use http::uri::Scheme;
-use http::{HeaderValue, Request, Response, Uri, Version, header};
+use http::{HeaderValue, Request, Response, Uri, Version, header, request};
 use piko_plugin_host::SendError;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::stream::classify::FailureClass;
@@ -17,6 +17,7 @@ use crate::route::transport::{RequestSender, ResponseHead, StreamError, Transpor
 use piko_cluster::Names;
 use piko_policy::{AsSent, Endpoints, Failure, Liveness, ResolvedEndpoint};
 
+/// A request of the node's own in the retry loop.
 struct Subrequest<'a> {
     router: &'a Router,
     route: RouteId,
@@ -25,6 +26,7 @@ struct Subrequest<'a> {
     max_body: usize,
     attempts: Attempts,
     generation: u64,
+    /// The response, once an attempt has succeeded.
     response: Option<Response<Bytes>>,
 }
 
@@ -38,21 +40,8 @@ pub(crate) async fn send(
     max_body: usize,
 ) -> Result<Response<Bytes>, SendError> {
     let route = RouteId::new(ResolvedEndpoint::named(router, endpoint).listener(), Protocol::Http);
-    let (mut head, body) = request.into_parts();
-    // The caller may have copied the client's headers.
-    piko_login::strip_cookies(&mut head.headers);
-    let uri = Uri::builder().scheme(Scheme::HTTP).authority(endpoint.endpoint.as_str());
-    let uri = uri.path_and_query(head.uri.path_and_query().map_or("/", |target| target.as_str())).build();
-    head.uri = uri.map_err(|_| unreachable(Failure::InvalidEndpoint))?;
-    head.version = Version::HTTP_2;
-    for (name, value) in route.endpoint.headers() {
-        let value = HeaderValue::from_str(value).map_err(|_| unreachable(Failure::InvalidEndpoint))?;
-        head.headers.insert(name, value);
-    }
-    if !body.is_empty() || !head.method.is_idempotent() {
-        head.headers.insert(header::CONTENT_LENGTH, body.len().into());
-    }
-    let head = Request::from_parts(head, ());
+    let (head, body) = request.into_parts();
+    let head = upstream_head(head, body.len(), endpoint, &route)?;
     let mut request = Subrequest {
         router,
         route,
@@ -65,6 +54,51 @@ pub(crate) async fn send(
     };
     dispatch(&mut request).await?;
     request.response.ok_or_else(|| unreachable(Failure::Internal))
+}
+
+/// Builds the head that the tunnel carries. `route` is the listener that serves `endpoint`, and may be a wildcard.
+fn upstream_head(
+    mut head: request::Parts,
+    body_length: usize,
+    endpoint: &EndpointKey,
+    route: &RouteId,
+) -> Result<Request<()>, SendError> {
+    // The caller may have copied the client's headers.
+    piko_login::strip_cookies(&mut head.headers);
+
+    let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+    let uri = Uri::builder()
+        .scheme(Scheme::HTTP)
+        .authority(endpoint.endpoint.as_str())
+        .path_and_query(target)
+        .build();
+    head.uri = uri.map_err(|_| unreachable(Failure::InvalidEndpoint))?;
+    head.version = Version::HTTP_2;
+
+    for (name, value) in route.endpoint.headers() {
+        let value = HeaderValue::from_str(value).map_err(|_| unreachable(Failure::InvalidEndpoint))?;
+        head.headers.insert(name, value);
+    }
+    if body_length > 0 || !head.method.is_idempotent() {
+        head.headers.insert(header::CONTENT_LENGTH, body_length.into());
+    }
+    Ok(Request::from_parts(head, ()))
+}
+
+impl Subrequest<'_> {
+    /// Returns a copy of the head for one attempt at `upstream`.
+    fn head_for(&self, upstream: &InFlight) -> Request<()> {
+        let (mut head, ()) = self.head.clone().into_parts();
+        // The request has no client address or login session. Unless the other node is told so, its listeners go by the
+        // caller's `X-Forwarded-For`.
+        if let Kind::Node { .. } = upstream.target().kind() {
+            AsSent::default().write(&mut head);
+        }
+        if let Some(node) = upstream.through().and_then(|node| HeaderValue::from_str(node).ok()) {
+            head.headers.insert(headers::THROUGH, node);
+        }
+        Request::from_parts(head, ())
+    }
 }
 
 impl Endpoints for Router {
@@ -114,25 +148,19 @@ impl Dispatch for Subrequest<'_> {
         sender: Result<RequestSender, StreamError>,
     ) -> Result<(), Failed<SendError>> {
         let sender = sender.map_err(|_| failed(FailurePoint::NothingSent, Failure::Unreachable))?;
-        // The node has neither a client address nor a login session to show.
+        // The node has neither a client address nor a login session to show to a listener's policy.
         if upstream.policy().is_some() {
             return Err(failed(FailurePoint::NothingSent, Failure::AccessDenied));
         }
-        let (mut head, ()) = self.head.clone().into_parts();
-        // Nor to the listeners of another node, which would otherwise go by the caller's `X-Forwarded-For`.
-        if let Kind::Node { .. } = upstream.target().kind() {
-            AsSent::default().write(&mut head);
-        }
-        let mut head = Request::from_parts(head, ());
-        if let Some(node) = upstream.through().and_then(|node| HeaderValue::from_str(node).ok()) {
-            head.headers_mut().insert(headers::THROUGH, node);
-        }
+
+        let head = self.head_for(&upstream);
         let (mut pending, mut stream) =
             transport.send_request(sender, head, self.body.is_empty()).map_err(lost)?;
         if !self.body.is_empty() {
             // If the upstream stopped reading, its response reports the cause.
             let _ = stream.data(self.body.clone(), true).await;
         }
+
         for _ in 0..=MAX_INFORMATIONAL {
             let ResponseHead::Final(response) = transport.next_head(&mut pending).await.map_err(lost)? else {
                 continue;
@@ -150,6 +178,7 @@ impl Dispatch for Subrequest<'_> {
                     error: SendError::Unreachable(format!("agent reported {code:?}")),
                 });
             }
+
             let (head, body) = response.into_parts();
             let body = read(body, self.max_body).await;
             let body = body.map_err(|error| Failed { point: FailurePoint::ResponseStarted, error })?;

@@ -34,20 +34,20 @@ pub(crate) enum Kind {
     },
     /// Another node, over the link to it.
     Node {
-        /// Its ID in the cluster.
+        /// The node's ID in the cluster.
         id: NodeId,
     },
 }
 
-/// The FNV-1a hash of an agent ID, the same on all nodes. A collision only makes two agents share one agent's weight.
-/// Never 0, which means no agent.
+/// Returns the FNV-1a hash of an agent ID, which is the same on all nodes. A collision only makes two agents share one
+/// agent's weight. The key is never 0, which means no agent.
 pub(crate) fn agent_key(id: &str) -> u32 {
     let key = id.bytes().fold(0x811c_9dc5, |key, byte| (key ^ u32::from(byte)).wrapping_mul(0x0100_0193));
     u32::max(key, 1)
 }
 
 impl Kind {
-    /// The agent's key. `None` for a node.
+    /// Returns the agent's key, or `None` for a node.
     pub(crate) fn agent_key(&self) -> Option<u32> {
         match self {
             Kind::Agent { key, .. } => Some(*key),
@@ -55,12 +55,12 @@ impl Kind {
         }
     }
 
-    /// Whether an informational response means that a relaying node is still delivering the request body.
+    /// Returns whether an informational response means that a relaying node is still delivering the request body.
     pub(crate) fn reports_progress(&self, head: &http::Response<()>) -> bool {
         matches!(self, Kind::Node { .. }) && head.status() == http::StatusCode::CONTINUE
     }
 
-    /// The ID of the agent or node, for logs.
+    /// Returns the ID of the agent or node, for logs.
     pub(crate) fn name(&self) -> &str {
         match self {
             Kind::Agent { agent_id, .. } => agent_id,
@@ -69,7 +69,7 @@ impl Kind {
     }
 }
 
-/// Identifies a tunnel or link. A node never reuses an ID.
+/// The ID of a tunnel or link. A node never reuses one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub(crate) struct TargetId(u64);
 
@@ -95,7 +95,7 @@ impl std::str::FromStr for TargetId {
 }
 
 impl TargetId {
-    /// An ID for tests that need no target.
+    /// Returns an ID for tests that need no target.
     #[cfg(test)]
     pub(crate) const fn test(number: u64) -> TargetId {
         TargetId(number)
@@ -112,25 +112,26 @@ pub(crate) struct Target {
     /// Additional lanes, indexed by worker. A request on its own worker's lane wakes no other thread and shares no lock
     /// with one.
     lanes: ArcSwap<Vec<Option<Transport>>>,
+    /// The lanes that large transfers move to, so that they do not delay other requests.
     pub(crate) bulk: BulkLanes,
     inflight: AtomicUsize,
     max_inflight: u32,
-    /// Only for a link, since a tunnel has one tenant.
+    /// The tenants' shares of the request limit. Only a link has them, since a tunnel has one tenant.
     pub(super) shares: Option<Shares>,
-    /// Counts the listeners that were ever registered on it.
+    /// The number of listeners that were ever registered on the target.
     pub(super) registrations: AtomicU32,
-    /// Only a link can be far: see [`super::distance`].
+    /// Whether the target is a link to a far node: see [`super::distance`].
     pub(super) is_far: AtomicBool,
 }
 
-/// Creates targets and assigns their IDs, which exclusions refer to.
+/// The source of new targets and of their IDs, which exclusions refer to.
 pub(crate) struct Targets {
     next: AtomicU64,
     per_tunnel: u32,
 }
 
 impl Targets {
-    /// `per_tunnel` is the maximum number of requests in flight on one agent's tunnel.
+    /// Creates a source whose agent tunnels each carry at most `per_tunnel` requests at a time.
     pub(crate) fn new(per_tunnel: u32) -> Targets {
         Targets { next: AtomicU64::new(0), per_tunnel }
     }
@@ -166,12 +167,12 @@ impl Target {
         self.id
     }
 
-    /// The agent or node at the remote end.
+    /// Returns the agent or node at the remote end.
     pub(crate) fn kind(&self) -> &Kind {
         &self.kind
     }
 
-    /// The calling worker's lane if it has one, else the primary lane.
+    /// Returns the calling worker's lane if it has one, else the primary lane.
     fn lane(&self) -> Lane {
         let worker_lane = workers::current().and_then(|worker| self.lanes.load().get(worker)?.clone());
         match worker_lane.filter(|lane| lane.line().accepts()) {
@@ -233,29 +234,30 @@ impl Target {
         });
     }
 
-    /// Requests in flight, including idle byte streams.
+    /// Returns the number of requests in flight, including idle byte streams.
     pub(crate) fn inflight(&self) -> usize {
         self.inflight.load(SeqCst)
     }
 
-    /// Whether the target is at its request limit. Concurrent requests may overshoot it slightly, which h2 has headroom
-    /// for.
+    /// Returns whether the target is at its request limit. Concurrent requests may overshoot it slightly, which h2 has
+    /// headroom for.
     pub(crate) fn is_full(&self) -> bool {
         self.inflight() >= self.max_inflight as usize
     }
 
-    /// Whether a tenant's share of the request limit has room for one more.
+    /// Returns whether a tenant's share of the request limit has room for one more.
     pub(super) fn has_share(&self, tenant: Option<&Tenant>) -> bool {
-        let held = tenant.zip(self.shares.as_ref()).map(|(tenant, shares)| shares.of(tenant));
-        held.is_none_or(|held| has_room(held, self.inflight(), self.max_inflight as usize))
+        let Some(tenant) = tenant else { return true };
+        let Some(shares) = &self.shares else { return true };
+        has_room(shares.of(tenant), self.inflight(), self.max_inflight as usize)
     }
 
-    /// Whether the target accepts new requests, capacity aside.
+    /// Returns whether the target accepts new requests, capacity aside.
     pub(crate) fn accepts(&self) -> bool {
         self.line().accepts()
     }
 
-    /// The state of the primary lane.
+    /// Returns the state of the primary lane.
     pub(crate) fn line(&self) -> &Line {
         self.primary.line()
     }
@@ -267,24 +269,24 @@ impl Target {
         }
     }
 
-    /// Whether the lane that the calling worker would use is suspect.
+    /// Returns whether the lane that the calling worker would use is suspect.
     pub(crate) fn is_suspect(&self) -> bool {
         let lanes = self.lanes.load();
         let worker_lane = workers::current().and_then(|worker| lanes.get(worker)?.as_ref());
         worker_lane.filter(|lane| lane.line().accepts()).unwrap_or(&self.primary).is_suspect()
     }
 
-    /// Whether this is a link to another region.
+    /// Returns whether this is a link to another region.
     pub(super) fn is_far(&self) -> bool {
         self.is_far.load(Relaxed)
     }
 
-    /// The round-trip time of the last PING. Returns `None` before the first one.
+    /// Returns the round-trip time of the last PING, or `None` before the first one.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.primary.round_trip()
     }
 
-    /// Bytes transferred on all lanes. All agent tunnels share one set of counters.
+    /// Returns the counters of the bytes transferred on all lanes. All agent tunnels share one set.
     pub(crate) fn byte_counters(&self) -> &Arc<ByteCounters> {
         self.primary.byte_counters()
     }
@@ -295,7 +297,8 @@ impl Target {
     }
 
     pub(crate) fn leave(&self) {
-        if self.inflight.fetch_sub(1, SeqCst) == 1 && self.line().is_suspended() {
+        let was_last = self.inflight.fetch_sub(1, SeqCst) == 1;
+        if was_last && self.line().is_suspended() {
             // A suspended tunnel may have waited only for this request.
             self.line().notify();
         }
@@ -309,7 +312,7 @@ pub(crate) struct Lane {
     pub is_primary: bool,
 }
 
-/// Unregisters a lane when dropped.
+/// The registration of an additional lane. Dropping it unregisters the lane.
 pub(crate) struct LaneGuard {
     pub(super) target: Arc<Target>,
     pub(super) transport: Transport,
@@ -317,7 +320,9 @@ pub(crate) struct LaneGuard {
 }
 
 pub(super) enum LaneKind {
+    /// A lane for the requests of the worker with this index.
     Worker(usize),
+    /// A lane for large transfers.
     Bulk(BulkLane),
 }
 

@@ -22,13 +22,13 @@ pub(crate) const LAST_RESORT: u8 = u8::MAX;
 /// What an agent's listener declares besides its route.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ListenerOptions {
-    /// 0 is preferred; higher numbers are standbys.
+    /// The priority: 0 is preferred, and higher numbers are standbys.
     pub(crate) priority: u8,
     /// The listener's own access rules.
     pub(crate) policy: Option<Arc<ListenerGuard>>,
-    /// The hosts and the port that it has asked for, if any.
+    /// The hosts and the port that the listener has claimed, if any.
     pub(crate) claims: Option<Arc<ClaimSet>>,
-    /// For a Go agent, the round-trip time to it. That of its tunnel session is only in memory.
+    /// The round-trip time to a Go agent. Its tunnel session runs in memory, so that session's own time says nothing.
     pub(crate) yamux: Option<RoundTrip>,
     /// This TCP upstream is a listener that is also registered for HTTP, and is counted there.
     pub(crate) is_duplicate: bool,
@@ -44,14 +44,15 @@ pub(crate) struct Upstream {
     pub(super) yamux: Option<RoundTrip>,
     pub(super) is_duplicate: bool,
     pub(super) load: Load,
-    /// Successful responses so far. Failures are consecutive if this did not change between them.
+    /// The number of successful responses so far. Failures are consecutive if it did not change between them.
     pub(super) successes: AtomicU64,
+    /// The [`UpstreamStatus`] from outlier detection.
     status: AtomicU8,
     /// The agent's health check reports the service as down.
     down: AtomicBool,
     /// The agent reports that it checks a password.
     basic_auth: AtomicBool,
-    /// Allocated at the first failure: most upstreams never have one.
+    /// The state of outlier detection. It is allocated at the first failure, since most upstreams never have one.
     pub(super) health: LazyLock<Box<Mutex<Health>>>,
 }
 
@@ -59,20 +60,16 @@ pub(crate) struct Upstream {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum UpstreamStatus {
-    /// Receives its share of requests.
+    /// The upstream receives its share of requests.
     Healthy,
-    /// Receives requests only if there is no alternative.
+    /// The upstream receives requests only if there is no alternative.
     Ejected,
-    /// One request may probe it.
+    /// One request may probe the upstream.
     HalfOpen,
 }
 
 impl Upstream {
     pub(super) fn new(target: Arc<Target>, route: RouteId, options: ListenerOptions) -> Arc<Upstream> {
-        let load = Load::default();
-        let successes = AtomicU64::new(0);
-        let status = AtomicU8::new(UpstreamStatus::Healthy as u8);
-        let down = AtomicBool::new(false);
         Arc::new(Upstream {
             target,
             route,
@@ -81,21 +78,21 @@ impl Upstream {
             claims: options.claims,
             yamux: options.yamux,
             is_duplicate: options.is_duplicate,
-            load,
-            successes,
-            status,
-            down,
+            load: Load::default(),
+            successes: AtomicU64::new(0),
+            status: AtomicU8::new(UpstreamStatus::Healthy as u8),
+            down: AtomicBool::new(false),
             basic_auth: AtomicBool::new(false),
             health: LazyLock::new(Box::default),
         })
     }
 
-    /// The combined status from outlier detection and the agent's health check.
+    /// Returns the combined status from outlier detection and the agent's health check.
     pub(super) fn status(&self) -> UpstreamStatus {
         if self.is_down() { UpstreamStatus::Ejected } else { self.passive_status() }
     }
 
-    /// Whether it may get the requests for a claimed host or port of its endpoint.
+    /// Returns whether the upstream may get the requests for a claimed host or port of its endpoint.
     pub(super) fn serves(&self, resource: &Resource) -> bool {
         self.claims.as_ref().is_none_or(|claims| claims.serves(resource))
     }
@@ -112,12 +109,12 @@ impl Upstream {
         self.down.load(Relaxed)
     }
 
-    /// Returns whether the value changed.
+    /// Records the result of the agent's health check, and returns whether it differs from the last one.
     pub(super) fn set_down(&self, down: bool) -> bool {
         self.down.swap(down, Relaxed) != down
     }
 
-    /// The status from outlier detection alone.
+    /// Returns the status from outlier detection alone.
     pub(super) fn passive_status(&self) -> UpstreamStatus {
         match self.status.load(Relaxed) {
             0 => UpstreamStatus::Healthy,
@@ -126,7 +123,7 @@ impl Upstream {
         }
     }
 
-    /// The current ejection by outlier detection. Does not allocate `health` for a healthy upstream.
+    /// Returns the current ejection by outlier detection, without allocating `health` for a healthy upstream.
     pub(super) fn ejection(&self) -> Option<Ejection> {
         if self.passive_status() == UpstreamStatus::Healthy { None } else { self.health.lock().ejection() }
     }

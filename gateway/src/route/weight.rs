@@ -5,14 +5,14 @@ use crate::cluster::RemoteRoute;
 /// The weight of one agent. It divides evenly among two, three or four paths.
 pub(super) const AGENT: u32 = 12;
 
-/// The weight of one local tunnel of `agent`. `local_agents` has the agent key of each local upstream.
+/// Returns the weight of one local tunnel of `agent`. `local_agents` has the agent key of each local upstream.
 pub(super) fn local(agent: Option<u32>, local_agents: &[u32]) -> u32 {
     let tunnels = local_agents.iter().filter(|key| Some(**key) == agent).count();
     share(tunnels)
 }
 
-/// The weight of another node. Agents that are also connected locally do not count, since they need no hop. `all` lists
-/// every other node with agents.
+/// Returns the weight of another node. Agents that are also connected locally do not count, since they need no hop.
+/// `all` lists every other node with agents.
 pub(super) fn remote(peer: &RemoteRoute, all: &[RemoteRoute], local_agents: &[u32]) -> u32 {
     let listed = &peer.listed;
     if listed.agents().next().is_none() {
@@ -24,6 +24,7 @@ pub(super) fn remote(peer: &RemoteRoute, all: &[RemoteRoute], local_agents: &[u3
     remote_only.map(|key| share(paths(key))).sum()
 }
 
+/// Returns the weight of one of an agent's `paths`, which is at least 1.
 fn share(paths: usize) -> u32 {
     (AGENT / u32::try_from(paths).unwrap_or(u32::MAX).max(1)).max(1)
 }
@@ -50,7 +51,7 @@ mod tests {
 
     #[test]
     fn agent_counts_once_regardless_of_tunnels() {
-        // Agent 1 on two other nodes, agent 2 on one.
+        // Agent 1 is on two other nodes, and agent 2 is on one.
         let all = [node("a", 2, &[1, 2]), node("b", 1, &[1])];
         let weights: Vec<_> = all.iter().map(|peer| remote(peer, &all, &[])).collect();
         assert_eq!(weights, [AGENT / 2 + AGENT, AGENT / 2], "two agents in total");

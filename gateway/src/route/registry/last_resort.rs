@@ -5,7 +5,8 @@ use crate::route::state::CandidateState;
 use crate::route::upstream::{LAST_RESORT, Upstream};
 
 impl Registration {
-    /// Gives the upstream the priority [`LAST_RESORT`].
+    /// Replaces the upstream with one of priority [`LAST_RESORT`]. The new one is added before the old one is
+    /// withdrawn, so the route never lacks an upstream.
     pub(crate) fn demote(&mut self) {
         let old = &self.upstream;
         let options = ListenerOptions {
@@ -21,7 +22,7 @@ impl Registration {
         *self = Registration { registry: self.registry.clone(), upstream };
     }
 
-    /// Whether the route has a healthy upstream, on any node, that is not a last resort.
+    /// Returns whether the route has a healthy upstream, on any node, that is not a last resort.
     pub(crate) fn has_replacement(&self) -> bool {
         let local = self.registry.lookup(self.route());
         let remote = self.registry.table.remote(self.route());

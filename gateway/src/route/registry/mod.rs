@@ -1,4 +1,8 @@
 //! The registry of local upstreams by endpoint, including their ejections.
+//!
+//! A listener holds a [`Registration`] for as long as it is open. Every change goes through `Registry::change`, which
+//! advertises it to the cluster and wakes the requests that wait for an upstream. `last_resort` demotes the upstreams
+//! of an agent that shuts down, [`siblings`] compares the listeners of one route, and [`view`] serves status output.
 
 mod last_resort;
 pub(crate) mod siblings;
@@ -35,7 +39,7 @@ const HALF_OPEN_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The upstreams of one endpoint.
 pub(super) type Upstreams = Arc<[Arc<Upstream>]>;
 
-/// Maps each route to its local upstreams. Entries are copy-on-write, so a lookup only clones an `Arc`.
+/// The local upstreams of each route. Entries are copy-on-write, so a lookup only clones an `Arc`.
 pub(crate) struct Registry {
     endpoints: RwLock<HashMap<RouteId, Upstreams>>,
     /// The number of endpoints per tenant.
@@ -43,7 +47,7 @@ pub(crate) struct Registry {
     table: Arc<Table>,
     changes: watch::Sender<u64>,
     rules: ArcSwap<OutlierConfig>,
-    /// Serializes ejection decisions, so that concurrent failures cannot exceed the ejection limit.
+    /// This lock serializes ejection decisions, so that concurrent failures cannot exceed the ejection limit.
     ejection_lock: Mutex<()>,
     /// The ejected upstreams, for [`Registry::run_timers`], which `ejection_added` wakes.
     ejected: Mutex<Vec<Weak<Upstream>>>,
@@ -90,24 +94,24 @@ impl Registry {
         Registration { registry: self.clone(), upstream }
     }
 
-    /// How many times `target` is registered for the route.
+    /// Returns how many times `target` is registered for the route.
     pub(crate) fn count(&self, route: &RouteId, target: &Arc<Target>) -> usize {
         let all = self.lookup(route);
         all.iter().flat_map(|all| all.iter()).filter(|upstream| Arc::ptr_eq(&upstream.target, target)).count()
     }
 
-    /// The number of the tenant's endpoints on this node, and that of all tenants'.
+    /// Returns the number of the tenant's endpoints on this node, and that of all tenants'.
     pub(crate) fn tenant_endpoints(&self, tenant: &Tenant) -> (usize, usize) {
         let all = self.tenant_counts.lock();
         (all.of(tenant), all.total())
     }
 
-    /// Whether the route has an upstream on this node.
+    /// Returns whether the route has an upstream on this node.
     pub(crate) fn contains(&self, route: &RouteId) -> bool {
         self.endpoints.read().contains_key(route)
     }
 
-    /// The local upstreams of a route.
+    /// Returns the local upstreams of a route.
     pub(super) fn lookup(&self, route: &RouteId) -> Option<Upstreams> {
         self.endpoints.read().get(route).cloned()
     }
@@ -117,7 +121,7 @@ impl Registry {
         self.changes.subscribe()
     }
 
-    /// The outlier detection settings.
+    /// Returns the outlier detection settings.
     pub(crate) fn rules(&self) -> Guard<Arc<OutlierConfig>> {
         self.rules.load()
     }
@@ -127,20 +131,22 @@ impl Registry {
         self.rules.store(Arc::new(rules));
     }
 
-    /// Records the outcome of a request. `successes_at_send` is the upstream's success counter when the request was
-    /// sent, and `probe` marks a half-open probe.
-    pub(super) fn record(
-        &self,
-        upstream: &Arc<Upstream>,
-        outcome: Outcome,
-        successes_at_send: u64,
-        probe: bool,
-    ) {
+    /// Records the outcome of a request other than a probe. `successes_at_send` is the upstream's success counter when
+    /// the request was sent.
+    pub(super) fn record(&self, upstream: &Arc<Upstream>, outcome: Outcome, successes_at_send: u64) {
+        match outcome {
+            Outcome::Good => {
+                upstream.successes.fetch_add(1, Relaxed);
+            }
+            Outcome::Bad(fault) => self.failed(upstream, fault, successes_at_send, Instant::now()),
+        }
+    }
+
+    /// Records the outcome of a half-open probe, which either ends the ejection or renews it.
+    pub(super) fn record_probe(&self, upstream: &Upstream, outcome: Outcome) {
         let now = Instant::now();
-        match (outcome, probe) {
-            (Outcome::Good, false) => drop(upstream.successes.fetch_add(1, Relaxed)),
-            (Outcome::Bad(fault), false) => self.failed(upstream, fault, successes_at_send, now),
-            (Outcome::Good, true) => {
+        match outcome {
+            Outcome::Good => {
                 upstream.successes.fetch_add(1, Relaxed);
                 upstream.health.lock().probe_passed(now);
                 self.set_status(upstream, UpstreamStatus::Healthy);
@@ -148,7 +154,7 @@ impl Registry {
                 let agent = upstream.target.kind().name();
                 info!(%endpoint, agent, "upstream recovered");
             }
-            (Outcome::Bad(fault), true) => upstream.health.lock().probe_failed(fault, now, &self.rules()),
+            Outcome::Bad(fault) => upstream.health.lock().probe_failed(fault, now, &self.rules()),
         }
     }
 
@@ -164,38 +170,42 @@ impl Registry {
         }
     }
 
+    /// Records a failure, and ejects the upstream if outlier detection says so.
     fn failed(&self, upstream: &Arc<Upstream>, fault: Fault, successes_at_send: u64, now: Instant) {
         let ejection_lock = self.ejection_lock.lock();
         let successes = upstream.successes.load(Relaxed);
         let may_eject = || self.within_ejection_limit(&upstream.route) || self.has_standby_for(upstream);
-        if !upstream.health.lock().failed(
+        let is_ejected = upstream.health.lock().failed(
             fault,
             (successes_at_send, successes),
             now,
             &self.rules(),
             may_eject,
-        ) {
+        );
+        if !is_ejected {
             return;
         }
         upstream.set_passive_status(UpstreamStatus::Ejected);
         // Unlock only after the status is set, so that the next decision counts this ejection.
         drop(ejection_lock);
+
         self.ejected.lock().push(Arc::downgrade(upstream));
         self.ejection_added.notify_one();
         self.ejections.with_label_values(&[fault.as_str()]).inc();
         let endpoint = &upstream.route;
         let agent = upstream.target.kind().name();
         warn!(%endpoint, agent, reason = fault.as_str(), "upstream ejected");
-        self.change(&upstream.route, |_| {});
+        self.advertise(&upstream.route);
     }
 
-    /// Whether one more upstream of the route may be ejected, counting those on other nodes.
+    /// Returns whether one more upstream of the route may be ejected, counting those on other nodes.
     fn within_ejection_limit(&self, route: &RouteId) -> bool {
-        let local = self.lookup(route);
-        let local = local.iter().flat_map(|all| all.iter());
-        let (mut all, mut ejected) = local.fold((0, 0), |(all, ejected), upstream| {
-            (all + 1, ejected + u64::from(upstream.status() != UpstreamStatus::Healthy))
-        });
+        let mut all = 0;
+        let mut ejected = 0;
+        for upstream in self.lookup(route).iter().flat_map(|local| local.iter()) {
+            all += 1;
+            ejected += u64::from(upstream.status() != UpstreamStatus::Healthy);
+        }
         for peer in self.table.remote(route).iter().flat_map(|routes| routes.iter()) {
             all += u64::from(peer.listed.upstreams);
             ejected += u64::from(peer.listed.out);
@@ -203,8 +213,8 @@ impl Registry {
         outlier::within_ejection_limit(all, ejected)
     }
 
-    /// Whether a standby can take over from the upstream. The ejection limit then does not apply, or the last failing
-    /// upstreams would keep all traffic from it.
+    /// Returns whether a standby can take over from the upstream. The ejection limit then does not apply, or the last
+    /// failing upstreams would keep all traffic from it.
     fn has_standby_for(&self, failing: &Upstream) -> bool {
         let local = self.lookup(&failing.route);
         let remote = self.table.remote(&failing.route);
@@ -229,7 +239,7 @@ impl Registry {
 
     fn set_status(&self, upstream: &Upstream, status: UpstreamStatus) {
         upstream.set_passive_status(status);
-        self.change(&upstream.route, |_| {});
+        self.advertise(&upstream.route);
     }
 
     /// Makes upstreams half-open when their ejection expires, until stopped. The cluster is notified so that other
@@ -246,34 +256,39 @@ impl Registry {
             if stop.run_until_cancelled(next).await.is_none() {
                 return;
             }
-            let mut all = Vec::new();
-            // Collect first, because `set_status` takes other locks.
-            self.ejected.lock().retain(|upstream| {
-                let kept = upstream
-                    .upgrade()
-                    .filter(|upstream| upstream.passive_status() != UpstreamStatus::Healthy);
-                all.extend(kept.clone());
-                kept.is_some()
-            });
-            let now = Instant::now();
-            for upstream in all {
-                // Without the lock, a late success could end the ejection between the check and the change.
-                let _ejection_lock = self.ejection_lock.lock();
-                let half_open = matches!(upstream.health.lock().state(now), HealthState::HalfOpen(_));
-                if half_open && upstream.passive_status() == UpstreamStatus::Ejected {
-                    self.set_status(&upstream, UpstreamStatus::HalfOpen);
-                }
+            self.expire_ejections();
+        }
+    }
+
+    /// Forgets the upstreams that have recovered or left, and makes those half-open whose ejection has expired.
+    fn expire_ejections(&self) {
+        // Collect first, because `set_status` takes other locks.
+        let mut still_ejected = Vec::new();
+        self.ejected.lock().retain(|upstream| match upstream.upgrade() {
+            Some(upstream) if upstream.passive_status() != UpstreamStatus::Healthy => {
+                still_ejected.push(upstream);
+                true
+            }
+            _ => false,
+        });
+
+        let now = Instant::now();
+        for upstream in still_ejected {
+            // Without the lock, a late success could end the ejection between the check and the change.
+            let _ejection_lock = self.ejection_lock.lock();
+            let half_open = matches!(upstream.health.lock().state(now), HealthState::HalfOpen(_));
+            if half_open && upstream.passive_status() == UpstreamStatus::Ejected {
+                self.set_status(&upstream, UpstreamStatus::HalfOpen);
             }
         }
     }
 
-    /// Updates the tenant's count for an added or removed endpoint.
-    fn update_tenant_count(&self, route: &RouteId, added: bool) {
-        let all = &mut *self.tenant_counts.lock();
-        let tenant = &route.endpoint.tenant;
-        if added { all.add(tenant, 1) } else { all.remove(tenant, 1) }
+    /// Reports a change in the health of the route's upstreams to the cluster and to waiting requests.
+    fn advertise(&self, route: &RouteId) {
+        self.change(route, |_| {});
     }
 
+    /// Edits the route's upstreams, and reports the result to the cluster and to waiting requests.
     fn change(&self, route: &RouteId, edit: impl FnOnce(&mut Vec<Arc<Upstream>>)) {
         // Hold the lock throughout, so that the table sees changes in order.
         let mut endpoints = self.endpoints.write();
@@ -282,11 +297,16 @@ impl Registry {
         let was_counted = is_counted(&all);
         edit(&mut all);
         if before == 0 && all.is_empty() {
-            return; // a health update for an upstream that is already unregistered
+            // This was a health update for an upstream that is already unregistered.
+            return;
         }
+
         self.table.set_local(route, listed(&all));
-        if was_counted != is_counted(&all) {
-            self.update_tenant_count(route, !was_counted);
+        let tenant = &route.endpoint.tenant;
+        match (was_counted, is_counted(&all)) {
+            (false, true) => self.tenant_counts.lock().add(tenant, 1),
+            (true, false) => self.tenant_counts.lock().remove(tenant, 1),
+            (false, false) | (true, true) => {}
         }
         if all.is_empty() {
             endpoints.remove(route);
@@ -298,12 +318,12 @@ impl Registry {
     }
 }
 
-/// Whether a route with these upstreams counts as an endpoint of its own.
+/// Returns whether a route with these upstreams counts as an endpoint of its own.
 fn is_counted(all: &[Arc<Upstream>]) -> bool {
     all.iter().any(|upstream| !upstream.is_duplicate)
 }
 
-/// The summary of an endpoint's upstreams that is advertised to other nodes.
+/// Returns the summary of an endpoint's upstreams that is advertised to other nodes.
 pub(super) fn listed(all: &[Arc<Upstream>]) -> Listing {
     let entry = |upstream: &Arc<Upstream>| RosterEntry {
         key: upstream.target.kind().agent_key().unwrap_or_default(),
@@ -320,6 +340,7 @@ impl Registration {
         &self.upstream.route
     }
 
+    /// Records that the agent checks a password for this listener.
     pub(crate) fn set_basic_auth(&self) {
         self.upstream.set_basic_auth(true);
     }
@@ -346,19 +367,20 @@ impl Registration {
 
     /// Applies the result of the agent's health check. Returns `false` if nothing changed.
     pub(crate) fn report(&self, healthy: bool) -> bool {
-        if !self.upstream.set_down(!healthy) {
+        let has_changed = self.upstream.set_down(!healthy);
+        if !has_changed {
             return false;
         }
+
         let endpoint = &self.upstream.route;
         let agent = self.upstream.target.kind().name();
-        match healthy {
-            true => info!(%endpoint, agent, "upstream recovered: health check passed"),
-            false => {
-                self.registry.ejections.with_label_values(&["probe"]).inc();
-                warn!(%endpoint, agent, reason = "probe", "upstream ejected");
-            }
+        if healthy {
+            info!(%endpoint, agent, "upstream recovered: health check passed");
+        } else {
+            self.registry.ejections.with_label_values(&["probe"]).inc();
+            warn!(%endpoint, agent, reason = "probe", "upstream ejected");
         }
-        self.registry.change(endpoint, |_| {});
+        self.registry.advertise(endpoint);
         true
     }
 }

@@ -10,7 +10,8 @@ use super::{Registration, Registry};
 use crate::cluster::RemoteNode;
 use crate::route::upstream::{LAST_RESORT, Upstream};
 
-/// Maximum upstreams that one comparison reads on a node. Thousands of agents may join one endpoint at once.
+/// The maximum number of upstreams that one comparison reads on a node. Thousands of agents may join one endpoint at
+/// once.
 const MAX_COMPARED: usize = 256;
 
 /// What a node knows about a listener's guards. The password itself stays with the agent.
@@ -24,11 +25,11 @@ pub(crate) struct Guards {
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Siblings {
     pub(crate) guards: BTreeSet<Guards>,
-    /// One of them is not about to leave.
+    /// At least one sibling is not about to leave.
     pub(crate) is_serving: bool,
 }
 
-/// A listener, for as long as it is registered.
+/// A handle to a listener that does not keep it alive.
 pub(crate) struct WeakListener(Weak<Upstream>);
 
 fn guards(upstream: &Upstream) -> Guards {
@@ -45,7 +46,7 @@ impl Registration {
 }
 
 impl WeakListener {
-    /// Its route, its agent's key and its guards.
+    /// Returns the listener's route, its agent's key and its guards, or `None` once the listener is gone.
     pub(crate) fn describe(&self) -> Option<(RouteId, u32, Guards)> {
         let upstream = self.0.upgrade()?;
         Some((upstream.route.clone(), upstream.target.kind().agent_key()?, guards(&upstream)))
@@ -53,7 +54,7 @@ impl WeakListener {
 }
 
 impl Registry {
-    /// The siblings on this node.
+    /// Summarizes the route's listeners on this node that belong to other agents than `agent`.
     pub(crate) fn siblings(&self, route: &RouteId, agent: u32) -> Siblings {
         let all = self.lookup(route).unwrap_or_default();
         let mut others =
@@ -64,7 +65,8 @@ impl Registry {
         }
     }
 
-    /// A checksum that changes when an agent joins or leaves the route, on any node. It takes no query.
+    /// Returns a checksum that changes when an agent joins or leaves the route, on any node. It needs no query to other
+    /// nodes.
     pub(crate) fn agents_checksum(&self, route: &RouteId) -> u32 {
         let local = self.lookup(route).unwrap_or_default();
         let remote = self.table.remote(route).unwrap_or_default();
@@ -73,7 +75,7 @@ impl Registry {
         keys.chain(listed).fold(local.len() as u32, u32::wrapping_add)
     }
 
-    /// The other nodes that may have siblings.
+    /// Returns the other nodes that may have siblings.
     pub(crate) fn sibling_nodes(&self, route: &RouteId, agent: u32) -> Vec<Arc<RemoteNode>> {
         let all = self.table.remote(route).unwrap_or_default();
         let others =

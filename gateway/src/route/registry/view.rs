@@ -12,19 +12,19 @@ use crate::route::outlier::Ejection;
 use crate::route::target::{Kind, Target, TargetId};
 use crate::route::upstream::UpstreamStatus;
 
-/// Totals for this node.
+/// The totals of this node's registry.
 pub(crate) struct RegistryCounts {
     pub(crate) endpoints: usize,
-    /// Summed over all endpoints.
+    /// The number of upstreams, summed over all endpoints.
     pub(crate) upstreams: usize,
-    /// Upstreams that are ejected or half-open.
+    /// The number of upstreams that are ejected or half-open.
     pub(crate) ejected: usize,
 }
 
 /// One upstream in status output.
 #[derive(Debug, Clone)]
 pub(crate) struct UpstreamView {
-    /// Its endpoint and protocol.
+    /// The upstream's endpoint and protocol.
     pub route: RouteId,
     /// The remote address of the agent's connection.
     pub addr: SocketAddr,
@@ -32,19 +32,19 @@ pub(crate) struct UpstreamView {
     pub agent_id: String,
     /// The version that the agent reported.
     pub version: Option<String>,
-    /// Requests in flight on its tunnel.
+    /// The number of requests in flight on the upstream's tunnel.
     pub inflight: usize,
-    /// Its tunnel, which distinguishes upstreams of the same agent.
+    /// The ID of the tunnel, which distinguishes upstreams of the same agent.
     pub tunnel: TargetId,
     /// The agent key that is advertised to other nodes.
     pub key: Option<u32>,
     /// The round-trip time of the tunnel's last PING.
     pub round_trip: Option<Duration>,
-    /// Its ejection by outlier detection, if any.
+    /// The current ejection by outlier detection, if any.
     pub ejection: Option<Ejection>,
     /// The agent's health check reports the service as down.
     pub down: bool,
-    /// 0 is preferred; higher numbers are standbys.
+    /// The priority: 0 is preferred, and higher numbers are standbys.
     pub priority: u8,
     /// The listener has access rules of its own.
     pub has_policy: bool,
@@ -55,7 +55,7 @@ pub(crate) struct UpstreamView {
 }
 
 impl Registry {
-    /// Every endpoint with its upstreams of all protocols.
+    /// Returns every endpoint with its upstreams of all protocols.
     pub(crate) fn endpoints(&self) -> BTreeMap<EndpointKey, Vec<UpstreamView>> {
         let all: Vec<_> = self.endpoints.read().values().flat_map(|all| all.iter().cloned()).collect();
         let mut views = BTreeMap::<_, Vec<_>>::new();
@@ -85,14 +85,16 @@ impl Registry {
         views
     }
 
-    /// The names of the listeners' own guards, for each route on which every listener has one.
+    /// Returns the names of the listeners' own guards, for each route on which every listener has one.
     pub(crate) fn listener_guards(&self) -> BTreeMap<String, BTreeSet<String>> {
         let all: Vec<_> = self.endpoints.read().values().flat_map(|all| all.iter().cloned()).collect();
         let mut guarded = BTreeMap::<&RouteId, BTreeSet<String>>::new();
         let mut open = BTreeSet::new();
         for upstream in &all {
             let mut guards: Vec<_> = upstream.policy.iter().flat_map(|policy| policy.guards()).collect();
-            guards.extend(upstream.has_basic_auth().then_some("basic_auth"));
+            if upstream.has_basic_auth() {
+                guards.push("basic_auth");
+            }
             if guards.is_empty() {
                 open.insert(&upstream.route);
             } else {
@@ -103,14 +105,14 @@ impl Registry {
         guarded.into_iter().map(|(route, guards)| (route.to_string(), guards)).collect()
     }
 
-    /// The tunnel with this ID, if it has a listener.
+    /// Returns the tunnel with this ID, if it has a listener.
     pub(crate) fn tunnel(&self, id: TargetId) -> Option<Arc<Target>> {
         let endpoints = self.endpoints.read();
         let mut all = endpoints.values().flat_map(|all| all.iter());
         all.find(|upstream| upstream.target.id() == id).map(|upstream| upstream.target.clone())
     }
 
-    /// Every tunnel that has a listener.
+    /// Returns every tunnel that has a listener.
     pub(crate) fn tunnels(&self) -> Vec<Arc<Target>> {
         let endpoints = self.endpoints.read();
         let all = endpoints.values().flat_map(|all| all.iter());

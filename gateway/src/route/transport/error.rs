@@ -13,7 +13,7 @@ pub(crate) struct StreamError(#[from] h2::Error);
 pub(crate) enum StreamErrorKind {
     /// The upstream did not process the request (RFC 9113, section 8.7).
     Refused,
-    /// Another node refused it because its agents' tunnels are full.
+    /// Another node refused the request because its agents' tunnels are full.
     Overloaded,
     /// The upstream received the request and reset the stream.
     Reset,
@@ -30,7 +30,7 @@ impl StreamError {
             return StreamErrorKind::TunnelLost;
         }
         match error.reason() {
-            // A graceful GOAWAY that excludes this stream.
+            // A graceful GOAWAY has excluded this stream.
             Some(Reason::NO_ERROR) if error.is_go_away() => StreamErrorKind::Refused,
             Some(reason) if error.is_reset() => match reason {
                 Reason::REFUSED_STREAM => StreamErrorKind::Refused,

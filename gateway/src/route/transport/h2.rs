@@ -25,10 +25,11 @@ use super::error::StreamError;
 /// How often a request on an unresponsive connection looks for another upstream.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long, beyond a handshake's round trips, a request waits for its lost connection to be resumed before it is repeated.
+/// How long, beyond a handshake's round trips, a request waits for its lost connection to be resumed before it is
+/// repeated.
 const RESUME_WAIT: Duration = Duration::from_millis(500);
 
-/// One connection to an agent or node. Cheap to clone.
+/// One connection to an agent or node. It is cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Transport(Opener);
 
@@ -54,12 +55,12 @@ impl From<Opener> for Transport {
 }
 
 impl Transport {
-    /// Fails if the connection has closed. Nothing was sent in that case.
+    /// Waits until a stream can be opened. Fails if the connection has closed, in which case nothing was sent.
     pub(crate) async fn ready(&self) -> Result<RequestSender, StreamError> {
         Ok(RequestSender(self.0.ready().await?))
     }
 
-    /// Opens a stream with this request head. `end_stream`: no body follows.
+    /// Opens a stream with this request head. `end_stream` means that no body follows.
     pub(crate) fn send_request(
         &self,
         RequestSender(mut sender): RequestSender,
@@ -70,9 +71,9 @@ impl Transport {
         if !end_stream {
             self.0.windows().allow_move(request.headers_mut());
         }
-        let _waiting = Some(self.0.wait(request.headers_mut()));
+        let waiting = self.0.wait(request.headers_mut());
         let (future, body) = sender.send_request(request, end_stream)?;
-        Ok((PendingResponse { future, _waiting }, self.0.sender(body)))
+        Ok((PendingResponse { future, _waiting: Some(waiting) }, self.0.sender(body)))
     }
 
     /// Sends a bodiless control request. Waiting for its response does not make the connection suspect.
@@ -81,10 +82,11 @@ impl Transport {
         RequestSender(mut sender): RequestSender,
         request: Request<()>,
     ) -> Result<PendingResponse, StreamError> {
-        Ok(PendingResponse { future: sender.send_request(request, true)?.0, _waiting: None })
+        let (future, _) = sender.send_request(request, true)?;
+        Ok(PendingResponse { future, _waiting: None })
     }
 
-    /// The next head of a response. Cancel safe.
+    /// Waits for the next head of a response. This is cancel safe.
     pub(crate) fn next_head<'a>(
         &'a self,
         response: &'a mut PendingResponse,
@@ -99,7 +101,7 @@ impl Transport {
         })
     }
 
-    /// Whether the other end has missed a PING while a request was waiting.
+    /// Returns whether the other end has missed a PING while a request was waiting.
     pub(crate) fn is_suspect(&self) -> bool {
         self.line().is_suspect()
     }
@@ -112,9 +114,10 @@ impl Transport {
         self.0.windows().line()
     }
 
-    /// Completes when a waiting request should move to another upstream, which `can_move` decides. It moves on suspicion
-    /// if it is `repeatable`, and otherwise once the connection is suspended. Until then, the connection may recover.
-    /// It stays while the link is unproven, since the agent is about to start it.
+    /// Completes when a waiting request should move to another upstream, and `can_move` allows it.
+    ///
+    /// A `repeatable` request moves as soon as the connection is suspect. Any other waits until it is suspended, since
+    /// it may recover before then. No request moves while the link is unproven, since the agent is about to start it.
     pub(crate) async fn unresponsive(&self, repeatable: bool, can_move: impl Fn() -> bool) {
         let line = self.line();
         loop {
@@ -129,8 +132,8 @@ impl Transport {
         }
     }
 
-    /// Completes when a UDP flow should end, so that its client's next datagram opens one on another upstream. A flow has
-    /// no data worth waiting for, but a new one gets another source port, so it outlasts a quick resumption.
+    /// Completes when a UDP flow should end, so that its client's next datagram opens one on another upstream. A flow
+    /// has no data worth waiting for, but a new one gets another source port, so it outlasts a quick resumption.
     pub(crate) async fn strands_flow(&self, has_alternative: impl Fn() -> bool) {
         let line = self.line();
         loop {
@@ -142,7 +145,7 @@ impl Transport {
         }
     }
 
-    /// The last measured round-trip time.
+    /// Returns the last measured round-trip time.
     pub(crate) fn round_trip(&self) -> Option<Duration> {
         self.0.round_trip()
     }
@@ -152,12 +155,12 @@ impl Transport {
     }
 }
 
-/// Abnormal ends of a request stream.
+/// The abnormal ends of a request stream.
 pub(crate) trait Abort {
-    /// The request body is incomplete, and must not look complete to the service.
+    /// Resets the stream because the request body is incomplete, and must not look complete to the service.
     fn cancel(&mut self);
 
-    /// The response timed out. A relaying node counts this against the service.
+    /// Resets the stream because the response timed out. A relaying node counts this against the service.
     fn time_out(&mut self);
 }
 
@@ -171,7 +174,8 @@ impl Abort for Sender {
     }
 }
 
-/// Whether the upstream only declined the rest of the request after a complete response (RFC 9113, section 8.1).
+/// Returns whether the upstream only declined the rest of the request after a complete response (RFC 9113, section
+/// 8.1).
 pub(crate) fn is_graceful_end(error: &ReceiveError) -> bool {
     matches!(error, ReceiveError::Stream(error) if error.is_remote() && error.reason() == Some(Reason::NO_ERROR))
 }

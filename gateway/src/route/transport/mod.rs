@@ -1,6 +1,7 @@
-//! Transport to an upstream: opens request streams on a tunnel or peer link.
+//! The transport to an upstream, which opens request streams on a tunnel or peer link.
 //!
-//! Routing and forwarding see only these types. The HTTP/2 details stay in this module.
+//! Routing and forwarding see only these types, and the HTTP/2 details stay in this module. Start with [`Transport`] in
+//! `h2`. `error` classifies the failures of its streams for retries.
 
 mod error;
 mod h2;
