@@ -1,4 +1,4 @@
-//! Handle to the client side of a request, with independent read and write directions.
+//! A handle to the client side of a request, with independent read and write directions.
 
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -20,11 +20,11 @@ use tokio::time::{sleep, timeout};
 use super::exchange::{self, BodyChunk, ClientExchange, MAX_DRAIN};
 use piko_policy::Failure;
 
-/// Maximum unread body of an HTTP/2 stream, in bytes, that is drained rather than reset.
+/// The largest unread body of an HTTP/2 stream, in bytes, that is drained rather than reset.
 const MAX_STREAM_DRAIN: u64 = 256 << 10;
-/// Timeout for draining an HTTP/2 stream.
+/// The timeout for draining an HTTP/2 stream.
 const STREAM_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for draining an HTTP/1 connection. NGINX allows 5 s between reads.
+/// The timeout for draining an HTTP/1 connection. NGINX allows 5 s between reads.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client side of one request. Unlike the session it can be shared, so both directions run concurrently.
@@ -34,13 +34,13 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// The client of a session that [`super::session`] created.
+    /// Returns the client of a session that [`super::session`] created.
     pub(crate) fn of(session: &ServerSession) -> Result<Client> {
         let exchange = exchange::of(session.req_header()).ok_or_else(|| Failure::Internal.into_error())?;
         Ok(Client { exchange })
     }
 
-    /// Reads the next request body chunk. Cancel safe. Keeps returning [`BodyChunk::End`] after the end.
+    /// Reads the next request body chunk, and keeps returning [`BodyChunk::End`] after the end. This is cancel safe.
     pub(crate) async fn read(&self, limit: Option<Duration>) -> Result<BodyChunk> {
         let chunk = poll_fn(|cx| {
             let chunk = self.exchange.poll_read(cx);
@@ -68,12 +68,12 @@ impl Client {
         self.exchange.abort(Reason::CANCEL);
     }
 
-    /// See [`ClientExchange::read_position`].
+    /// Returns a number that grows as the request is consumed: see [`ClientExchange::read_position`].
     pub(crate) fn read_position(&self) -> usize {
         self.exchange.read_position()
     }
 
-    /// Whether the request body has been read completely.
+    /// Returns whether the request body has been read completely.
     pub(crate) fn body_ended(&self) -> bool {
         self.exchange.request_done()
     }
@@ -84,8 +84,9 @@ impl Client {
         self.exchange.set_keep_alive(keep_alive);
     }
 
-    /// Sends `100 Continue` (RFC 9110, section 10.1.1). Called once an upstream is selected, so an earlier rejection
-    /// saves the upload. The service's own 100 would take another round trip, and curl waits only one second.
+    /// Sends `100 Continue` (RFC 9110, section 10.1.1). The caller does this once an upstream is selected, so an
+    /// earlier rejection saves the upload. The service's own 100 would take another round trip, and curl waits only one
+    /// second.
     pub(crate) async fn send_continue(&self, keep_alive: bool, limit: Option<Duration>) -> Result<()> {
         self.set_keep_alive(keep_alive);
         self.queue_head(ResponseHeader::build_no_case(StatusCode::CONTINUE, Some(0))?, false)?;
@@ -97,7 +98,7 @@ impl Client {
         poll_fn(|cx| self.exchange.poll_disconnect(cx)).await.into_down()
     }
 
-    /// See [`ClientExchange::poll_reset`].
+    /// Waits for the client to disconnect, without timing out a half-closed one: see [`ClientExchange::poll_reset`].
     pub(crate) async fn until_reset(&self) -> Box<Error> {
         poll_fn(|cx| self.poll_reset(cx)).await
     }
@@ -107,7 +108,7 @@ impl Client {
         self.exchange.poll_reset(cx).map(|error| error.into_down())
     }
 
-    /// Cancels `wait` if the client disconnects. It must not read from the client.
+    /// Runs `wait`, and cancels it if the client disconnects. `wait` must not read from the client.
     pub(crate) fn unless_disconnected<T>(
         &self,
         mut wait: Pin<&mut impl Future<Output = T>>,
@@ -123,7 +124,8 @@ impl Client {
         })
     }
 
-    /// Runs `work` to its end, and sets `has_left` if the client disconnects meanwhile. It may read from the client.
+    /// Runs `work` to its end, and sets `has_left` if the client disconnects meanwhile. `work` may read from the
+    /// client.
     pub(crate) fn watch_during<T>(
         &self,
         mut work: Pin<&mut impl Future<Output = T>>,
@@ -131,19 +133,23 @@ impl Client {
     ) -> impl Future<Output = T> {
         let mut is_waiting = false;
         poll_fn(move |cx| {
-            // The watch reads ahead, so it must come before a poll of `work`, or that would miss the data.
+            // Watching for a disconnect reads ahead, so it must come before a poll of `work`, which would otherwise
+            // miss the data.
             if is_waiting && !*has_left {
                 *has_left = self.exchange.poll_reset(cx).is_ready();
             }
             let output = work.as_mut().poll(cx);
-            if output.is_pending() && !std::mem::replace(&mut is_waiting, true) {
+            if output.is_pending() && !is_waiting {
+                // The first poll has skipped the watch, so another one must start it.
+                is_waiting = true;
                 cx.waker().wake_by_ref();
             }
             output
         })
     }
 
-    /// See [`ClientExchange::poll_peek`]. Cancel safe.
+    /// Copies what a TCP client has sent so far, from `offset` on: see [`ClientExchange::poll_peek`]. This is cancel
+    /// safe.
     pub(crate) async fn peek(&self, offset: usize) -> Result<Bytes> {
         poll_fn(|cx| self.exchange.poll_peek(cx, offset)).await.map_err(|e| e.into_down())
     }
@@ -162,7 +168,7 @@ impl Client {
         self.exchange.queue(data, end)
     }
 
-    /// Whether another chunk can be batched into the pending write.
+    /// Returns whether another chunk can be batched into the pending write.
     pub(crate) fn has_room(&self) -> bool {
         self.exchange.has_room()
     }
@@ -172,7 +178,7 @@ impl Client {
         self.exchange.send_end(trailers)
     }
 
-    /// Writes the queued data within `limit`. Cancel safe.
+    /// Writes the queued data within `limit`. This is cancel safe.
     pub(crate) async fn flush(&self, limit: Option<Duration>) -> Result<()> {
         let written = poll_fn(|cx| self.exchange.poll_flush(cx));
         with_timeout(limit, written, (ErrorType::WriteTimedout, "client write timed out"))
@@ -200,6 +206,7 @@ impl Client {
         if self.exchange.is_multiplexed() {
             return self.discard(MAX_STREAM_DRAIN, STREAM_DRAIN_TIMEOUT).await;
         }
+
         if !self.exchange.keep_alive() {
             self.close_write().await;
         }

@@ -29,7 +29,7 @@ pub(crate) struct ConnInfo {
     pub(super) tls: Option<Arc<TlsInfo>>,
     /// The peer that reported the client's address in a PROXY protocol header.
     pub(super) proxy: Option<IpAddr>,
-    /// Only on the proxy port.
+    /// The connection's part of its tenant's share, if it is a connection to the proxy port.
     pub(crate) share: Option<Arc<ConnectionShare>>,
 }
 
@@ -43,7 +43,7 @@ impl ConnInfo {
         }
     }
 
-    /// The metadata of a UDP flow.
+    /// Returns the metadata of a UDP flow.
     pub(crate) fn of_datagrams(socket: &UdpSocket, from: std::net::SocketAddr) -> ConnInfo {
         #[cfg(unix)]
         let socket = SocketDigest::from_raw_fd(socket.as_raw_fd());
@@ -59,7 +59,7 @@ impl ConnInfo {
     }
 }
 
-/// The peer address and TLS parameters, in Pingora's form.
+/// Returns the peer address and TLS parameters, in Pingora's form.
 fn digest(conn: &Conn) -> Arc<Digest> {
     #[cfg(unix)]
     let socket = SocketDigest::from_raw_fd(conn.io().tcp().as_raw_fd());
@@ -68,13 +68,14 @@ fn digest(conn: &Conn) -> Arc<Digest> {
     let _ = socket.peer_addr.set(Some(SocketAddr::Inet(conn.from())));
     Arc::new(Digest {
         ssl_digest: tls_digest(conn.io()).map(Arc::new),
-        timing_digest: Vec::new(), // Unused.
+        // Nothing reads the timings.
+        timing_digest: Vec::new(),
         proxy_digest: None,
         socket_digest: Some(Arc::new(socket)),
     })
 }
 
-/// Whether ALPN (RFC 7301) selected HTTP/2. Returns `None` without TLS.
+/// Returns whether ALPN (RFC 7301) selected HTTP/2, or `None` without TLS.
 pub(crate) fn negotiated_http2(conn: &Conn) -> Option<bool> {
     match conn.io() {
         Io::Plain(_) => None,
@@ -93,7 +94,7 @@ fn tls_digest(io: &Io) -> Option<SslDigest> {
 /// A connection that does a lingering close when h2 drops it (RFC 9112, section 9.6). Otherwise a client that is still
 /// sending could lose an unread response.
 pub(crate) struct LingeringConnection {
-    /// `None` only during drop.
+    /// The connection, which is `None` only during drop.
     conn: Option<Conn>,
     /// The port's task tracker, on which the lingering close runs.
     tasks: TaskTracker,
@@ -104,7 +105,8 @@ impl LingeringConnection {
         LingeringConnection { conn: Some(conn), tasks }
     }
 
-    /// See [`Conn::release_if_unused`].
+    /// Returns whether the client seems to have all of its responses. If so, a drop closes the connection without
+    /// lingering: see [`Conn::release_if_unused`].
     pub(crate) fn release_if_unused(&mut self) -> bool {
         self.conn.as_mut().is_some_and(Conn::release_if_unused)
     }

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use super::exchange::{BodyChunk, ClientExchange, ExchangeStats};
 
-/// Bytes that a flow may have waiting for the tunnel. Further datagrams are dropped.
+/// The number of bytes that a flow may have waiting for the tunnel. Further datagrams are dropped.
 const MAX_QUEUED: usize = 128 << 10;
 
 /// The datagrams between one client address and a public port.
@@ -25,16 +25,17 @@ pub(crate) struct Datagrams {
     activity: Arc<Activity>,
     state: Mutex<State>,
     stats: ExchangeStats,
-    /// Signals that the flow has ended.
+    /// The signal that the flow has ended.
     ended: Notify,
 }
 
 struct State {
-    /// Framed datagrams from the client.
+    /// The framed datagrams from the client that the tunnel has not taken yet.
     inbound: BytesMut,
     reader: Option<std::task::Waker>,
     /// The start of a frame from the upstream.
     outbound: BytesMut,
+    /// The upstream has accepted the flow with a 101.
     is_established: bool,
     is_ended: bool,
 }
@@ -154,7 +155,7 @@ impl ClientExchange for Datagrams {
         self.stats.count_sent(data.len());
         state.outbound.put(data);
         while let Some(datagram) = next_datagram(&mut state.outbound) {
-            // Dropped if the socket's buffer is full, as on any network.
+            // A datagram is dropped if the socket's buffer is full, as on any network.
             let _ = udp::try_send(&self.socket, &datagram, self.addrs);
             self.activity.replied();
         }

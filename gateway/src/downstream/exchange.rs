@@ -16,7 +16,7 @@ use pingora_http::{RequestHeader, ResponseHeader};
 
 use super::share::ConnectionShare;
 
-/// Maximum unread body of an HTTP/1 request, in bytes, that is discarded after the response.
+/// The largest unread body of an HTTP/1 request, in bytes, that is discarded after the response.
 pub(super) const MAX_DRAIN: u64 = 16 << 20;
 
 /// A chunk of a request body.
@@ -28,7 +28,7 @@ pub(crate) enum BodyChunk {
     End,
 }
 
-/// Progress of an exchange, for the access log and metrics, and to prevent a second response.
+/// The progress of an exchange, which feeds the access log and metrics, and prevents a second response.
 #[derive(Default)]
 pub(crate) struct ExchangeStats {
     response_head: OnceLock<ResponseHeader>,
@@ -68,41 +68,41 @@ impl ExchangeStats {
     }
 }
 
-/// Shared by Pingora's session and the forwarding code that copies the bodies.
+/// One request and its response. Pingora's session shares it with the forwarding code that copies the bodies.
 pub(crate) trait ClientExchange: Send + Sync + 'static {
     fn stats(&self) -> &ExchangeStats;
 
-    /// The final response head, once it has been sent.
+    /// Returns the final response head, once it has been sent.
     fn response_head(&self) -> Option<&ResponseHeader> {
         self.stats().response_head.get()
     }
 
-    /// Request body bytes read.
+    /// Returns the number of request body bytes that have been read.
     fn bytes_read(&self) -> usize {
         self.stats().read.load(Relaxed)
     }
 
-    /// A number that grows whenever a part of the request is read that cannot be read again: data or trailers.
+    /// Returns a number that grows whenever a part of the request is read that cannot be read again: data or trailers.
     fn read_position(&self) -> usize {
         self.bytes_read() + usize::from(self.stats().has_read_trailers.load(Relaxed))
     }
 
-    /// Response body bytes queued for sending.
+    /// Returns the number of response body bytes that have been queued for sending.
     fn bytes_sent(&self) -> usize {
         self.stats().sent.load(Relaxed)
     }
 
-    /// Whether the request has been read completely.
+    /// Returns whether the request has been read completely.
     fn request_done(&self) -> bool;
 
     /// Reads the next request body chunk. Keeps returning [`BodyChunk::End`] after the end.
     fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>>;
 
-    /// Ready once the client has disconnected. It may read ahead, so no read may be pending.
+    /// Polls for the client's disconnect. It may read ahead, so no read may be pending.
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>>;
 
-    /// Like [`ClientExchange::poll_disconnect`], but a half-closed client never times out. For the time in which the node
-    /// itself holds a request up.
+    /// Polls for a disconnect like [`ClientExchange::poll_disconnect`], but never times out a half-closed client. It is
+    /// used while the node itself holds a request up.
     fn poll_reset(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
         self.poll_disconnect(cx)
     }
@@ -116,10 +116,11 @@ pub(crate) trait ClientExchange: Send + Sync + 'static {
     /// Queues a final or informational (RFC 9110, section 15.2) response head. `end` means that no body follows.
     fn send_head(&self, head: ResponseHeader, end: bool) -> Result<()>;
 
-    /// Queues a response body chunk. Call [`ClientExchange::poll_flush`] before the next one, unless [`ClientExchange::has_room`].
+    /// Queues a response body chunk. Call [`ClientExchange::poll_flush`] before the next one, unless
+    /// [`ClientExchange::has_room`].
     fn queue(&self, data: Bytes, end: bool) -> Result<()>;
 
-    /// Whether another chunk can be batched into the pending write.
+    /// Returns whether another chunk can be batched into the pending write.
     fn has_room(&self) -> bool;
 
     /// Ends the response, with trailers if the client supports them.
@@ -131,10 +132,10 @@ pub(crate) trait ClientExchange: Send + Sync + 'static {
     /// Aborts the response so that the client cannot mistake it for complete. `reason` is the HTTP/2 reset code.
     fn abort(&self, reason: Reason);
 
-    /// Whether requests share the connection concurrently, so that an unread body does not block the others.
+    /// Returns whether requests share the connection concurrently, so that an unread body does not block the others.
     fn is_multiplexed(&self) -> bool;
 
-    /// Whether an HTTP/1 connection will be reused once both messages are complete.
+    /// Returns whether an HTTP/1 connection will be reused once both messages are complete.
     fn keep_alive(&self) -> bool {
         false
     }
@@ -155,22 +156,22 @@ pub(super) struct Attached {
     pub(super) share: Option<Arc<ConnectionShare>>,
 }
 
-/// The exchange of a request.
+/// Returns the exchange of a request.
 pub(crate) fn of(head: &RequestHeader) -> Option<Arc<dyn ClientExchange>> {
     Some(head.extensions.get::<Attached>()?.exchange.clone())
 }
 
-/// The share of a request's connection, if that is to the proxy port.
+/// Returns the share of a request's connection, if that is to the proxy port.
 pub(crate) fn share_of(head: &RequestHeader) -> Option<&ConnectionShare> {
     head.extensions.get::<Attached>()?.share.as_deref()
 }
 
-/// The peer that sent a PROXY protocol header on a request's connection.
+/// Returns the peer that sent a PROXY protocol header on a request's connection.
 pub(crate) fn proxy_of(head: &RequestHeader) -> Option<IpAddr> {
     head.extensions.get::<Attached>()?.proxy
 }
 
-/// The TLS handshake of a request's connection.
+/// Returns the TLS handshake of a request's connection.
 pub(crate) fn tls_of(head: &RequestHeader) -> Option<&Arc<TlsInfo>> {
     head.extensions.get::<Attached>()?.tls.as_ref()
 }

@@ -1,4 +1,11 @@
 //! The client side of a request: HTTP/1 and HTTP/2 codecs behind one exchange interface.
+//!
+//! Start with [`exchange`], whose trait is one request and its response. [`h1`] and [`h2`] implement it for HTTP
+//! clients, and [`raw`] and [`datagrams`] for TCP connections and UDP flows. Pingora's lifecycle sees an exchange as a
+//! [`session`], and the forwarding code uses it through a [`client::Client`].
+//!
+//! [`conn`] holds what the requests of one connection share, [`head`] interprets a decoded request head, and [`pages`]
+//! renders errors for browsers.
 
 pub(crate) mod client;
 pub(crate) mod conn;

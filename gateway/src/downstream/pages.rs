@@ -17,20 +17,21 @@ use piko_policy::{Failure, Reply};
 
 use super::page_text;
 
-/// Template variable for the request ID.
+/// The template variable for the request ID.
 const ID_PLACEHOLDER: &str = "{{request_id}}";
-/// Maximum page size, in bytes. A page is sent with every error and kept in memory once per error code.
+/// The maximum page size, in bytes. A page is sent with every error and kept in memory once per error code.
 const MAX_PAGE: u64 = 256 << 10;
-/// Defense in depth: the built-in page can neither load nor run anything.
+/// The content security policy of the built-in page, which can neither load nor run anything, as a defense in depth.
 const BUILTIN_CSP: &str =
     "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'";
 
-/// Error pages by error code.
+/// The rendered error pages. Node and agent failures are separate, because the same code can have a different message
+/// in each.
 #[derive(Debug)]
 pub(crate) struct Pages {
-    /// Node and agent failures are separate, because the same code can have a different message in each. The node's
-    /// are by code and message, since a full tunnel and a full link share a code.
+    /// The pages of the node's failures, by code and message, since a full tunnel and a full link share a code.
     nodes: HashMap<(&'static str, &'static str), Page>,
+    /// The pages of the agents' failures, by code.
     agents: HashMap<&'static str, Page>,
 }
 
@@ -50,7 +51,7 @@ pub enum PagesError {
     TooLarge {
         /// The file that is too large.
         path: PathBuf,
-        /// Its size in bytes.
+        /// The file's size in bytes.
         size: u64,
     },
     /// A file name matches no error code or status.
@@ -64,6 +65,7 @@ pub enum PagesError {
     },
 }
 
+/// The page for one error, which is complete except for the request ID.
 #[derive(Debug)]
 pub(crate) struct Page {
     body: Bytes,
@@ -72,6 +74,7 @@ pub(crate) struct Page {
     has_id: bool,
 }
 
+/// The values that a template shows for one error.
 struct Row {
     status: StatusCode,
     code: &'static str,
@@ -90,11 +93,16 @@ impl Pages {
         let agents = AgentFailure::ALL.iter().map(|failure| failure.row()).chain([LOGIN_REQUIRED]);
         let agents: Vec<_> =
             agents.map(|row| Row { status: row.status, code: row.code, message: row.message }).collect();
+
         let known = |name: &str| {
             name == "error"
                 || nodes.iter().chain(&agents).any(|row| row.code == name || row.status.as_str() == name)
         };
-        let files = dir.map(|dir| read(dir, &known)).transpose()?.unwrap_or_default();
+        let files = match dir {
+            Some(dir) => read(dir, &known)?,
+            None => HashMap::new(),
+        };
+
         let keys =
             Failure::ALL.iter().map(|failure| failure.reply()).map(|reply| (reply.code, reply.message));
         Ok(Pages {
@@ -103,13 +111,13 @@ impl Pages {
         })
     }
 
-    /// The page for a node failure. Returns `None` unless the client accepts HTML.
+    /// Returns the page for a node failure, or `None` unless the client accepts HTML.
     pub(crate) fn of_node(&self, reply: &Reply, request: &HeaderMap) -> Option<&Page> {
         let page = self.nodes.get(&(reply.code, reply.message))?;
         if wants_page(request) { Some(page) } else { None }
     }
 
-    /// The page for an error response that an agent generated.
+    /// Returns the page for an error response that an agent generated.
     pub(crate) fn of_agent(&self, response: &ResponseHeader, request: &HeaderMap) -> Option<&Page> {
         if response.status.is_success() {
             return None;
@@ -123,13 +131,13 @@ impl Pages {
 impl Page {
     /// Sets the page's headers on `head` and returns its body.
     pub(crate) fn render(&self, head: &mut ResponseHeader, request: &HeaderMap) -> Result<Bytes> {
-        let body = match self.has_id {
-            true => {
-                let id = escaped(request.get(headers::REQUEST_ID));
-                String::from_utf8_lossy(&self.body).replace(ID_PLACEHOLDER, &id).into()
-            }
-            false => self.body.clone(),
+        let body = if self.has_id {
+            let id = escaped(request.get(headers::REQUEST_ID));
+            String::from_utf8_lossy(&self.body).replace(ID_PLACEHOLDER, &id).into()
+        } else {
+            self.body.clone()
         };
+
         head.insert_header(header::CONTENT_TYPE, "text/html; charset=utf-8")?;
         head.insert_header(header::CONTENT_LENGTH, body.len())?;
         head.insert_header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")?;
@@ -186,8 +194,8 @@ fn read(dir: &Path, known: &dyn Fn(&str) -> bool) -> Result<HashMap<String, Stri
     Ok(files)
 }
 
-/// Whether `Accept` lists `text/html` explicitly, as it does for browser navigation but not for scripts or images. gRPC
-/// clients get a gRPC status instead.
+/// Returns whether `Accept` lists `text/html` explicitly, as it does for browser navigation but not for scripts or
+/// images. gRPC clients get a gRPC status instead.
 fn wants_page(request: &HeaderMap) -> bool {
     let named = request.get_all(header::ACCEPT).iter().any(accepts_html);
     named && grpc::content_type(request).is_none()
@@ -201,7 +209,7 @@ fn accepts_html(accept: &HeaderValue) -> bool {
     })
 }
 
-/// `q=0` or `q=0.000` means "not acceptable" (RFC 9110, section 12.4.2).
+/// Returns whether a parameter is `q=0` or `q=0.000`, which means "not acceptable" (RFC 9110, section 12.4.2).
 fn is_zero_weight(parameter: &[u8]) -> bool {
     let weight = parameter.strip_prefix(b"q=").or_else(|| parameter.strip_prefix(b"Q="));
     weight.is_some_and(|weight| weight.iter().all(|byte| matches!(byte, b'0' | b'.')))

@@ -19,11 +19,12 @@ use super::exchange::{BodyChunk, ClientExchange, ExchangeStats};
 use super::h1::exchange::Http1;
 use crate::names::PublicPort;
 
-/// Request extension: the port or the server name selected this endpoint, and the client cannot send a token.
+/// A request extension that names the endpoint that the port or the server name has selected. The client of such a
+/// request cannot send a token.
 #[derive(Clone)]
 pub(crate) struct PublicEndpoint {
     pub(crate) endpoint: EndpointKey,
-    /// It is `None` for a server name.
+    /// The public port, or `None` if a server name has selected the endpoint.
     pub(crate) port: Option<PublicPort>,
 }
 
@@ -34,7 +35,7 @@ pub(crate) enum Entrance<'a> {
     ServerName(&'a str),
 }
 
-/// The request for a connection to `endpoint`.
+/// Builds the upgrade request for a connection to `endpoint`. `protocol` is the value of its `Upgrade` header.
 pub(crate) fn request(
     endpoint: &EndpointKey,
     entrance: Entrance<'_>,
@@ -56,6 +57,7 @@ pub(crate) fn request(
 /// The exchange of a TCP connection.
 pub(crate) struct RawTcp {
     inner: Http1,
+    /// A 101 has started the byte stream. Nothing is written to the client before then.
     is_established: AtomicBool,
 }
 
@@ -66,6 +68,7 @@ impl RawTcp {
         RawTcp { inner, is_established: AtomicBool::new(false) }
     }
 
+    /// Closes the connection. Only an established one lingers, since no other has been sent anything.
     pub(crate) async fn close(self) {
         if self.is_established.into_inner() {
             self.inner.close().await;

@@ -1,4 +1,4 @@
-//! Custom Pingora session over an [`ClientExchange`], for the lifecycle and filters.
+//! A custom Pingora session over a [`ClientExchange`], for the lifecycle and filters.
 //!
 //! Forwarded bodies bypass the session. The forwarding code gets the exchange from the request head's extensions.
 
@@ -35,7 +35,7 @@ pub(crate) struct ClientSession {
     drain_timeout: Option<Duration>,
 }
 
-/// Request extension that makes the lifecycle reject the request with this failure.
+/// A request extension that makes the lifecycle reject the request with this failure.
 #[derive(Clone, Copy)]
 pub(crate) struct HeadFailure(pub(crate) Failure);
 
@@ -97,7 +97,7 @@ impl Session for ClientSession {
         }
     }
 
-    // `Client::drain_body` does this instead.
+    // `Client::drain_body` drains the request body instead.
     async fn drain_request_body(&mut self) -> Result<()> {
         Ok(())
     }
@@ -217,7 +217,7 @@ impl Session for ClientSession {
         Some(&self.digest)
     }
 
-    // Shared by all requests on the connection.
+    // The digest is shared by all requests on the connection, so none may change it.
     fn digest_mut(&mut self) -> Option<&mut Digest> {
         None
     }

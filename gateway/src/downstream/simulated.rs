@@ -21,9 +21,9 @@ use super::session;
 /// The client's end of one request.
 #[non_exhaustive]
 pub struct Client {
-    /// For the bytes after a 101. Dropping it is a half-close then, and a disconnect before.
+    /// The sender of the bytes after a 101. Dropping it is a half-close after the 101, and a disconnect before.
     pub send: UnboundedSender<Bytes>,
-    /// The response. It is truncated unless it has an [`Received::End`].
+    /// The parts of the response, which is truncated unless it has a [`Received::End`].
     pub receive: UnboundedReceiver<Received>,
 }
 
@@ -31,7 +31,7 @@ pub struct Client {
 #[derive(Debug, PartialEq)]
 #[non_exhaustive]
 pub enum Received {
-    /// The status.
+    /// The status of the response head.
     Head(StatusCode),
     /// Bytes of the body, or of the upgraded connection.
     Data(Bytes),
@@ -42,12 +42,12 @@ pub enum Received {
 struct Exchange {
     body: Mutex<Bytes>,
     input: Mutex<UnboundedReceiver<Bytes>>,
-    /// `None` after an abort.
+    /// The channel to the client, which is `None` after an abort.
     output: Mutex<Option<UnboundedSender<Received>>>,
     stats: ExchangeStats,
 }
 
-/// Both ends of a request from a loopback address.
+/// Opens a request from a loopback address, and returns both of its ends.
 pub(crate) fn open(request: Request<Bytes>) -> (Client, ServerSession) {
     let (head, body) = request.into_parts();
     let (send, input) = unbounded_channel();
@@ -64,15 +64,10 @@ pub(crate) fn open(request: Request<Bytes>) -> (Client, ServerSession) {
     let socket = SocketDigest::from_raw_socket(0);
     let _ = socket.peer_addr.set(Some(SocketAddr::Inet(([127, 0, 0, 1], 1).into())));
     let digest = Arc::new(Digest { socket_digest: Some(Arc::new(socket)), ..Digest::default() });
-    (
-        Client { send, receive },
-        session::new(
-            head.into(),
-            None,
-            Arc::new(exchange),
-            &ConnInfo { digest, tls: None, proxy: None, share: None },
-        ),
-    )
+    let conn = ConnInfo { digest, tls: None, proxy: None, share: None };
+
+    let session = session::new(head.into(), None, Arc::new(exchange), &conn);
+    (Client { send, receive }, session)
 }
 
 impl Exchange {
@@ -81,8 +76,10 @@ impl Exchange {
     }
 
     fn send(&self, part: Received, end: bool) -> Result<()> {
-        let sent = self.output.lock().as_ref().and_then(|output| output.send(part).ok());
-        sent.ok_or_else(disconnected)?;
+        match &*self.output.lock() {
+            Some(output) => output.send(part).map_err(|_| disconnected())?,
+            None => return Err(disconnected()),
+        }
         if end { self.send_end(None) } else { Ok(()) }
     }
 }
@@ -101,9 +98,10 @@ impl ClientExchange for Exchange {
     }
 
     fn poll_read(&self, cx: &mut Context<'_>) -> Poll<Result<BodyChunk>> {
-        let data = match self.is_upgraded() {
-            true => std::task::ready!(self.input.lock().poll_recv(cx)).unwrap_or_default(),
-            false => std::mem::take(&mut *self.body.lock()),
+        let data = if self.is_upgraded() {
+            std::task::ready!(self.input.lock().poll_recv(cx)).unwrap_or_default()
+        } else {
+            std::mem::take(&mut *self.body.lock())
         };
         self.stats.count_read(data.len());
         Poll::Ready(Ok(if data.is_empty() { BodyChunk::End } else { BodyChunk::Data(data) }))
@@ -148,6 +146,8 @@ impl ClientExchange for Exchange {
     fn set_keep_alive(&self, _: bool) {}
 
     fn poll_close_write(&self, _: &mut Context<'_>) -> Poll<()> {
-        Poll::Ready(self.send_end(None)).map(drop)
+        // An error means that the client has already disconnected.
+        let _ = self.send_end(None);
+        Poll::Ready(())
     }
 }

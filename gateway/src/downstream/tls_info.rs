@@ -5,7 +5,7 @@ use piko_plugin_host::{Certificate, TlsInfo};
 use sha2::{Digest as _, Sha256};
 use x509_parser::extensions::GeneralName;
 
-/// Returns `None` without TLS.
+/// Returns the facts about the connection's handshake, or `None` without TLS. Only a verified certificate is described.
 pub(super) fn of(conn: &Conn) -> Option<TlsInfo> {
     let Io::Tls(stream) = conn.io() else { return None };
     let session = stream.get_ref().1;

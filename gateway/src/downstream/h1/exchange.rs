@@ -19,13 +19,13 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::time::Instant;
 
 use super::body;
-use super::half_close::{HalfClosedWatch, Watched, disconnect_error};
+use super::half_close::{HalfClosedWatch, Wait, Watched, disconnect_error};
 use super::head::{Reader, RefusedHead};
 use super::read_buffer::{BufferedConn, STACK_BUFFER};
 use super::response::{ResponseOptions, ResponseWriter};
 use crate::downstream::exchange::{BodyChunk, ClientExchange, ExchangeStats, MAX_DRAIN};
 
-/// Maximum pipelined bytes to buffer. The rest stays in the socket.
+/// The maximum number of pipelined bytes to buffer. The rest stays in the socket.
 const MAX_READ_AHEAD: usize = 64 << 10;
 
 /// A connection and its current request.
@@ -44,11 +44,12 @@ struct State {
     client_keep_alive: bool,
     /// The method is safe (RFC 9110, section 9.2.1).
     is_safe: bool,
-    /// See [`Watched::write_since`].
-    write_since: Option<Instant>,
+    /// The time since which the client has been waiting, unless its method is safe: see [`Watched::unsafe_since`].
+    unsafe_since: Option<Instant>,
     /// The connection can still be reused.
     keep_alive: bool,
-    /// Set once the client half-closes or the read-ahead limit is reached. Boxed because it is rarely needed.
+    /// The watch for a disconnect, once the client half-closes or the read-ahead limit is reached. It is boxed because
+    /// it is rarely needed.
     half_closed: Option<Box<HalfClosedWatch>>,
 }
 
@@ -62,7 +63,7 @@ impl Http1 {
             response: ResponseWriter::default(),
             client_keep_alive: true,
             is_safe: true,
-            write_since: None,
+            unsafe_since: None,
             keep_alive: true,
             half_closed: None,
         };
@@ -72,7 +73,7 @@ impl Http1 {
     /// Reads the next request head, with up to `max_bytes` of headers. Returns `None` on disconnect or timeout.
     pub(crate) async fn next(&mut self, max_bytes: usize) -> Option<Result<RequestHeader, Box<RefusedHead>>> {
         let State { io, reader, .. } = self.state.get_mut();
-        // Bounded by the head size limit.
+        // The loop is bounded by the head size limit.
         poll_fn(|cx| {
             loop {
                 match reader.take(&mut io.read, max_bytes) {
@@ -106,7 +107,7 @@ impl Http1 {
         let state = self.state.get_mut();
         let response = std::mem::take(&mut state.response);
         state.half_closed = None;
-        state.write_since = None;
+        state.unsafe_since = None;
         if state.io.read.is_empty() {
             // An idle connection holds no buffer.
             state.io.read = BytesMut::new();
@@ -121,12 +122,12 @@ impl Http1 {
         state.start_byte_stream();
     }
 
-    /// Whether part of the next request has been received.
+    /// Returns whether part of the next request has been received.
     pub(crate) fn has_buffered_input(&mut self) -> bool {
         !self.state.get_mut().io.read.is_empty()
     }
 
-    /// A copy of the bytes that were read ahead, from `offset` on.
+    /// Returns a copy of the bytes that were read ahead, from `offset` on.
     pub(crate) fn buffered_input(&self, offset: usize) -> Bytes {
         Bytes::copy_from_slice(self.state.lock().io.read.get(offset..).unwrap_or_default())
     }
@@ -141,7 +142,7 @@ impl Http1 {
     }
 }
 
-/// Whether the client requested a persistent connection (RFC 9112, section 9.3).
+/// Returns whether the client requested a persistent connection (RFC 9112, section 9.3).
 fn wants_keep_alive(head: &RequestHeader) -> bool {
     let has_option =
         |token| head.headers.get_all(header::CONNECTION).iter().any(|value| headers::has_token(value, token));
@@ -164,7 +165,7 @@ impl State {
         // The watch starts anew once a stalled upload moves.
         if !self.body.is_done() && !self.half_closed.as_ref().is_some_and(|watch| watch.has_seen_fin()) {
             self.half_closed = None;
-            self.write_since = None;
+            self.unsafe_since = None;
         }
         loop {
             match body::take(&mut self.body, &mut self.io.read) {
@@ -175,11 +176,15 @@ impl State {
                     return Poll::Ready(Err(failure.into_error()));
                 }
             }
+
             let wanted = self.body.left();
-            if ready!(self.io.poll_fill(cx, wanted)).or_err(ErrorType::ReadError, "reading request body")? > 0
-            {
+            let read =
+                ready!(self.io.poll_fill(cx, wanted)).or_err(ErrorType::ReadError, "reading request body")?;
+            if read > 0 {
                 continue;
             }
+
+            // EOF ends a byte stream, and truncates any other body.
             self.keep_alive = false;
             if matches!(self.body, Decoder::Raw) {
                 self.body = Decoder::Done;
@@ -189,29 +194,33 @@ impl State {
         }
     }
 
-    /// See [`Watched::sent`].
-    fn poll_disconnect(&mut self, cx: &mut Context<'_>, sent: Option<usize>) -> Poll<Box<Error>> {
+    /// Reads ahead until the client half-closes or the buffer is full, and then watches for a disconnect.
+    fn poll_disconnect(&mut self, cx: &mut Context<'_>, wait: Wait) -> Poll<Box<Error>> {
         if !self.is_safe {
-            self.write_since.get_or_insert_with(Instant::now);
+            self.unsafe_since.get_or_insert_with(Instant::now);
         }
-        // Bounded by `MAX_READ_AHEAD`.
+
+        // The loop is bounded by `MAX_READ_AHEAD`.
         let watch = loop {
             if let Some(watch) = &mut self.half_closed {
                 break watch;
             }
-            let has_read_eof = self.io.read.len() < MAX_READ_AHEAD
-                && match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
-                    Ok(0) => true,
+            let mut has_read_eof = false;
+            if self.io.read.len() < MAX_READ_AHEAD {
+                match ready!(self.io.poll_fill(cx, STACK_BUFFER as u64)) {
+                    Ok(0) => has_read_eof = true,
                     Ok(_) => continue,
-                    // A FIN without close_notify. The request's own framing shows whether it is complete.
-                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => true,
+                    // This is a FIN without close_notify. The request's own framing shows whether it is complete.
+                    Err(error) if error.kind() == ErrorKind::UnexpectedEof => has_read_eof = true,
                     Err(error) => return Poll::Ready(disconnect_error(&error)),
-                };
+                }
+            }
             self.half_closed = Some(Box::new(HalfClosedWatch::new(&self.io.conn, has_read_eof)));
         };
+
         // A client with pipelined requests is still waiting for their responses.
-        let wants_keep_alive = self.client_keep_alive && (sent.is_none() || self.io.read.is_empty());
-        let request = Watched { wants_keep_alive, write_since: self.write_since, sent };
+        let wants_keep_alive = self.client_keep_alive && (wait == Wait::ForNode || self.io.read.is_empty());
+        let request = Watched { wants_keep_alive, unsafe_since: self.unsafe_since, wait };
         watch.poll_disconnect(&mut self.io.conn, &mut self.response, &request, cx)
     }
 }
@@ -234,11 +243,11 @@ impl ClientExchange for Http1 {
     }
 
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
-        self.state.lock().poll_disconnect(cx, Some(self.bytes_sent()))
+        self.state.lock().poll_disconnect(cx, Wait::ForResponse { sent: self.bytes_sent() })
     }
 
     fn poll_reset(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
-        self.state.lock().poll_disconnect(cx, None)
+        self.state.lock().poll_disconnect(cx, Wait::ForNode)
     }
 
     fn send_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
@@ -251,11 +260,16 @@ impl ClientExchange for Http1 {
             state.response.queue_interim(&head);
             return Ok(());
         } else {
-            // The rest of such a body would not be drained, so the client must not expect to reuse the connection.
+            // A body with more than `MAX_DRAIN` left would not be drained, so the client must not expect to reuse the
+            // connection.
             state.keep_alive &= state.body.left() <= MAX_DRAIN;
-            let begun = state.response.queue_head(&mut head, &state.options, end, state.keep_alive);
-            state.keep_alive = *begun.as_ref().unwrap_or(&false);
-            begun?;
+            match state.response.queue_head(&mut head, &state.options, end, state.keep_alive) {
+                Ok(keep_alive) => state.keep_alive = keep_alive,
+                Err(error) => {
+                    state.keep_alive = false;
+                    return Err(error);
+                }
+            }
         }
         self.stats.set_response_head(head);
         Ok(())
@@ -264,7 +278,9 @@ impl ClientExchange for Http1 {
     fn queue(&self, data: Bytes, end: bool) -> Result<()> {
         self.stats.count_sent(data.len());
         let state = &mut *self.state.lock();
-        state.response.queue_body(data, end).inspect_err(|_| state.keep_alive = false)
+        let queued = state.response.queue_body(data, end);
+        state.keep_alive &= queued.is_ok();
+        queued
     }
 
     fn has_room(&self) -> bool {
@@ -273,7 +289,9 @@ impl ClientExchange for Http1 {
 
     fn send_end(&self, trailers: Option<HeaderMap>) -> Result<()> {
         let state = &mut *self.state.lock();
-        state.response.end(trailers.as_ref()).inspect_err(|_| state.keep_alive = false)
+        let queued = state.response.end(trailers.as_ref());
+        state.keep_alive &= queued.is_ok();
+        queued
     }
 
     fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<Result<()>> {
@@ -322,7 +340,7 @@ impl ClientExchange for Http1 {
 
 #[cfg(test)]
 mod tests {
-    /// Each idle connection holds one.
+    /// Each idle connection holds an `Http1`.
     #[test]
     fn connection_state_stays_small() {
         let size = size_of::<super::Http1>();

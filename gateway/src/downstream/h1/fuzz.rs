@@ -9,7 +9,7 @@ use super::body::take;
 use super::head::Reader;
 use crate::downstream::exchange::BodyChunk;
 
-/// Well above the size of fuzzer inputs.
+/// A header limit that is well above the size of fuzzer inputs.
 const MAX_HEADER_BYTES: usize = 128 << 10;
 
 /// Parses a complete head and returns it with its length.

@@ -1,4 +1,4 @@
-//! Strict request head parser (RFC 9112, sections 2 to 5). Anything that parsers could disagree on is rejected.
+//! A strict request head parser (RFC 9112, sections 2 to 5). Anything that parsers could disagree on is rejected.
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, Uri, Version, header};
@@ -8,11 +8,11 @@ use pingora_http::RequestHeader;
 use super::target;
 use piko_policy::Failure;
 
-/// Maximum empty lines before a request. Some old clients send one after a body (RFC 9112, section 2.2).
+/// The maximum number of empty lines before a request. Some old clients send one after a body (RFC 9112, section 2.2).
 const MAX_EMPTY_LINES: usize = 4;
-/// Maximum method length, in bytes. The longest registered method has 17.
+/// The maximum method length, in bytes. The longest registered method has 17.
 const MAX_METHOD: usize = 32;
-/// Combined length of ` HTTP/1.1`, CRLF and the space before the target.
+/// The combined length of ` HTTP/1.1`, CRLF and the space before the target.
 const VERSION: usize = 12;
 
 /// A rejected head: the failure to report, and a partial head for logging.
@@ -21,7 +21,7 @@ pub(crate) struct RefusedHead {
     pub(crate) head: RequestHeader,
 }
 
-/// Incremental parser state for the next head.
+/// The state of the incremental parser for the next head.
 #[derive(Default)]
 pub(crate) struct Reader {
     lines: Lines,
@@ -45,8 +45,9 @@ impl Reader {
             read.advance(2);
             self.lines = Lines::default();
         }
+
         let end = self.lines.end(read).map_err(|Malformed| refused(Failure::BadRequest, read))?;
-        let line = self.lines.first.unwrap_or(read.len());
+        let line_end = self.lines.first.unwrap_or(read.len());
         if end.is_none() && !self.begun {
             // Validate early, or a client that speaks another protocol would hang until the timeout.
             let begun = match self.lines.first {
@@ -55,14 +56,15 @@ impl Reader {
             };
             self.begun = begun.map_err(|failure| refused(failure, read))?;
         }
-        if end.unwrap_or(read.len()) - line > max_bytes {
+        if end.unwrap_or(read.len()) - line_end > max_bytes {
             return Err(refused(Failure::HeadersTooLarge, read));
         }
+
         let Some(end) = end else { return Ok(None) };
         let count = self.lines.count.saturating_sub(1);
         *self = Reader::default();
         let head = read.split_to(end).freeze();
-        parse(&head, line, count).map(Some).map_err(|failure| refused(failure, &head))
+        parse(&head, line_end, count).map(Some).map_err(|failure| refused(failure, &head))
     }
 }
 
@@ -74,17 +76,17 @@ struct Line<'a> {
 }
 
 /// Checks that the input can be the start of a request line.
-fn check_prefix(begun: &[u8]) -> Result<(), Failure> {
-    let method = begun.iter().take(MAX_METHOD + 1).take_while(|byte| **byte != b' ').count();
-    // A lone CR may be the start of an empty line.
-    let empty = method == 0 || begun == b"\r";
-    if method > MAX_METHOD
-        || begun.first() == Some(&b' ')
-        || !empty && Method::from_bytes(&begun[..method]).is_err()
-    {
+fn check_prefix(prefix: &[u8]) -> Result<(), Failure> {
+    let method_length = prefix.iter().take(MAX_METHOD + 1).take_while(|byte| **byte != b' ').count();
+    if method_length > MAX_METHOD || prefix.first() == Some(&b' ') {
         return Err(Failure::BadRequest);
     }
-    if begun.len() > target::MAX + MAX_METHOD + VERSION {
+    // A lone CR may be the start of an empty line.
+    let has_method = method_length > 0 && prefix != b"\r";
+    if has_method && Method::from_bytes(&prefix[..method_length]).is_err() {
+        return Err(Failure::BadRequest);
+    }
+    if prefix.len() > target::MAX + MAX_METHOD + VERSION {
         return Err(Failure::TargetTooLong);
     }
     Ok(())
@@ -99,6 +101,7 @@ fn request_line(line: &[u8]) -> Result<Line<'_>, Failure> {
     else {
         return Err(Failure::BadRequest);
     };
+
     let method = Method::from_bytes(method).map_err(|_| Failure::BadRequest)?;
     if target.iter().any(u8::is_ascii_control) {
         return Err(Failure::BadRequest);
@@ -116,18 +119,18 @@ fn request_line(line: &[u8]) -> Result<Line<'_>, Failure> {
     Ok(Line { method, target, version })
 }
 
-/// Parses a complete head. `line` is the end of the request line, and `count` the number of headers.
-fn parse(head: &Bytes, line: usize, count: usize) -> Result<RequestHeader, Failure> {
-    let Line { method, target, version } = request_line(&head[..line])?;
+/// Parses a complete head. `line_end` is the end of the request line, and `count` the number of headers.
+fn parse(head: &Bytes, line_end: usize, count: usize) -> Result<RequestHeader, Failure> {
+    let Line { method, target, version } = request_line(&head[..line_end])?;
     if method == Method::CONNECT {
         return Err(Failure::Connect);
     }
     let uri = target::parse(head.slice_ref(target), &method)?;
-    let headers = lines::parse_section(&head.slice(line..), count).map_err(|invalid| match invalid {
+    let headers = lines::parse_section(&head.slice(line_end..), count).map_err(|invalid| match invalid {
         HeaderError::Malformed => Failure::BadRequest,
         HeaderError::TooMany => Failure::HeadersTooLarge,
     })?;
-    // Required even with an absolute-form target (RFC 9112, section 3.2).
+    // `Host` is required even with an absolute-form target (RFC 9112, section 3.2).
     if version == Version::HTTP_11 && !headers.contains_key(header::HOST) {
         return Err(Failure::InvalidHost);
     }

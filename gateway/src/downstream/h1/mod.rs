@@ -1,8 +1,12 @@
-//! Strict HTTP/1.x server codec (RFC 9112).
+//! A strict HTTP/1.x server codec (RFC 9112).
 //!
-//! Replaces Pingora's HTTP/1 session, which accepts a bare LF in chunk extensions, drops trailers, overwrites `Date`,
-//! and rejects invalid targets and heads without an error code. Both directions of a request go through one
+//! It replaces Pingora's HTTP/1 session, which accepts a bare LF in chunk extensions, drops trailers, overwrites
+//! `Date`, and rejects invalid targets and heads without an error code. Both directions of a request go through one
 //! [`crate::downstream::exchange::ClientExchange`].
+//!
+//! Start with [`exchange`], which owns the connection. It reads into `read_buffer`, decodes requests with `head`,
+//! `target` and `body`, and encodes responses with `response`. `half_close` decides whether a client that has stopped
+//! sending is gone.
 
 mod body;
 pub(crate) mod exchange;

@@ -12,13 +12,13 @@ use piko_net::Conn;
 use piko_tunnel::flow::read_size::ReadSize;
 use tokio::io::{AsyncRead as _, ReadBuf};
 
-/// Stack buffer size, in bytes. Fits a browser's head with many cookies, or a head and a small form.
+/// The size of the stack buffer, in bytes. It fits a browser's head with many cookies, or a head and a small form.
 pub(crate) const STACK_BUFFER: usize = 16 << 10;
 
 /// A client connection and its read buffer.
 pub(crate) struct BufferedConn {
     pub(crate) conn: Conn,
-    /// Bytes read but not yet consumed.
+    /// The bytes that have been read but not yet consumed.
     pub(crate) read: BytesMut,
     size: ReadSize,
 }
@@ -34,11 +34,11 @@ impl BufferedConn {
         if self.read.is_empty() && wanted <= STACK_BUFFER as u64 {
             let mut buffer = [MaybeUninit::uninit(); STACK_BUFFER];
             let mut buffer = ReadBuf::uninit(&mut buffer);
-            let more = !conn.ahead().is_empty();
+            let had_peeked = !conn.ahead().is_empty();
             ready!(conn.as_mut().poll_read(cx, &mut buffer))?;
             // The first read only returned the bytes peeked for protocol detection. The rest of the head is probably
             // ready.
-            if more && let Poll::Ready(Err(error)) = conn.poll_read(cx, &mut buffer) {
+            if had_peeked && let Poll::Ready(Err(error)) = conn.poll_read(cx, &mut buffer) {
                 return Poll::Ready(Err(error));
             }
             self.read = BytesMut::from(buffer.filled());

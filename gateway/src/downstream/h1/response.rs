@@ -1,4 +1,4 @@
-//! Response encoder (RFC 9112, sections 4, 6 and 7). Head, framing and body are batched into a single write.
+//! The response encoder (RFC 9112, sections 4, 6 and 7). Head, framing and body are batched into a single write.
 
 use std::io::{self, IoSlice, Write as _};
 use std::pin::Pin;
@@ -22,7 +22,7 @@ const LAST_CHUNK: &[u8] = b"0\r\n\r\n";
 /// The request properties that affect response encoding.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseOptions {
-    /// HEAD request: no body is sent, whatever the headers say (RFC 9110, section 9.3.2).
+    /// The method is HEAD, so no body is sent, whatever the headers say (RFC 9110, section 9.3.2).
     bodiless: bool,
     /// The client supports chunked encoding, which HTTP/1.0 lacks.
     chunks: bool,
@@ -30,33 +30,33 @@ pub(crate) struct ResponseOptions {
     trailers: bool,
 }
 
-/// Response body framing.
+/// The framing of a response body.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Framing {
-    /// `Content-Length`, with the number of bytes remaining.
+    /// The body has a `Content-Length`, of which this many bytes remain.
     Length(u64),
-    /// Chunked, and whether trailers may be sent.
-    Chunks(bool),
-    /// Delimited by connection close, which includes upgraded connections.
+    /// The body is chunked.
+    Chunks { allows_trailers: bool },
+    /// The body ends when the connection closes. Upgraded connections use this too.
     #[default]
     Connection,
-    /// No body. Any data is discarded.
+    /// There is no body, and any data is discarded.
     Absent,
 }
 
-/// Encoder state and pending output.
+/// The state of the encoder, and its pending output.
 #[derive(Debug, Default)]
 pub(crate) struct ResponseWriter {
     framing: Framing,
-    /// Head, framing and small chunks.
+    /// The head, the framing and small chunks, which are written first.
     front: Vec<u8>,
     /// A chunk too large to copy into `front`.
     chunk: Bytes,
-    /// The framing that follows it.
+    /// The framing that follows `chunk`.
     back: Vec<u8>,
-    /// Bytes written so far, across all three buffers.
+    /// The number of bytes written so far, across all three buffers.
     written: usize,
-    /// Bytes of the next status line that probes have written.
+    /// The number of bytes of the next status line that probes have written.
     probed: u8,
     /// The final head or a 101 has been queued.
     pub(super) begun: bool,
@@ -66,11 +66,44 @@ pub(crate) struct ResponseWriter {
 
 impl ResponseOptions {
     pub(crate) fn of(head: &RequestHeader) -> ResponseOptions {
-        let te = head.headers.get_all(header::TE).into_iter();
         ResponseOptions {
             bodiless: head.method == Method::HEAD,
             chunks: head.version == Version::HTTP_11,
-            trailers: te.into_iter().any(|te| headers::has_token(te, "trailers")),
+            trailers: head.headers.get_all(header::TE).iter().any(|te| headers::has_token(te, "trailers")),
+        }
+    }
+}
+
+impl Framing {
+    /// Selects the framing of a final response, and makes its headers agree. `end` means that no body follows.
+    fn select(head: &mut ResponseHeader, options: &ResponseOptions, end: bool) -> Result<Framing> {
+        let length = framing::content_length(&head.headers)
+            .map_err(|_| internal("invalid response Content-Length"))?;
+        head.remove_header(&header::TRANSFER_ENCODING);
+        if options.bodiless || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
+            return Ok(Framing::Absent);
+        }
+
+        match length {
+            Some(length) => {
+                // Collapse repeated `Content-Length` headers into one.
+                if head.headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_some() {
+                    head.insert_header(header::CONTENT_LENGTH, HeaderValue::from(length))?;
+                }
+                Ok(Framing::Length(length))
+            }
+            None if end => {
+                // Without a length, the client would wait for the connection to close.
+                head.insert_header(header::CONTENT_LENGTH, HeaderValue::from(0))?;
+                Ok(Framing::Length(0))
+            }
+            None if options.chunks => {
+                head.insert_header(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))?;
+                // A service that announces trailers expects its client to read them (RFC 9110, section 6.6.2).
+                let allows_trailers = options.trailers || head.headers.contains_key(header::TRAILER);
+                Ok(Framing::Chunks { allows_trailers })
+            }
+            None => Ok(Framing::Connection),
         }
     }
 }
@@ -79,7 +112,7 @@ impl ResponseWriter {
     /// Queues an informational head. After a 101, the connection belongs to the new protocol.
     pub(crate) fn queue_interim(&mut self, head: &ResponseHeader) {
         self.begun = head.status == StatusCode::SWITCHING_PROTOCOLS;
-        self.head(head, b"");
+        self.encode_head(head, b"");
     }
 
     /// Queues the final head and selects the body framing. `end` means that no body follows. Returns whether the
@@ -91,47 +124,26 @@ impl ResponseWriter {
         end: bool,
         mut keep_alive: bool,
     ) -> Result<bool> {
-        let length = framing::content_length(&head.headers)
-            .map_err(|_| internal("invalid response Content-Length"))?;
-        let bodiless =
-            options.bodiless || matches!(head.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-        head.remove_header(&header::TRANSFER_ENCODING);
-        self.framing = match length {
-            _ if bodiless => Framing::Absent,
-            Some(length) => {
-                // Collapse repeated `Content-Length` headers into one.
-                if head.headers.get_all(header::CONTENT_LENGTH).iter().nth(1).is_some() {
-                    head.insert_header(header::CONTENT_LENGTH, HeaderValue::from(length))?;
-                }
-                Framing::Length(length)
-            }
-            None if end => {
-                // Otherwise the client would wait for the connection to close.
-                head.insert_header(header::CONTENT_LENGTH, HeaderValue::from(0))?;
-                Framing::Length(0)
-            }
-            None if options.chunks => {
-                head.insert_header(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"))?;
-                // A service that announces trailers expects its client to read them (RFC 9110, section 6.6.2).
-                Framing::Chunks(options.trailers || head.headers.contains_key(header::TRAILER))
-            }
-            None => Framing::Connection,
-        };
+        self.framing = Framing::select(head, options, end)?;
         keep_alive &= self.framing != Framing::Connection;
-        if !matches!(self.framing, Framing::Chunks(_)) {
+        if !matches!(self.framing, Framing::Chunks { .. }) {
             head.remove_header(&header::TRAILER);
         }
+
         head.remove_header(&header::CONNECTION);
-        self.head(head, if keep_alive { b"Connection: keep-alive\r\n" } else { b"Connection: close\r\n" });
+        self.encode_head(
+            head,
+            if keep_alive { b"Connection: keep-alive\r\n" } else { b"Connection: close\r\n" },
+        );
         self.begun = true;
         self.ended = end;
         match self.framing {
-            Framing::Length(left) if end && left > 0 => Err(short()),
+            Framing::Length(left) if end && left > 0 => Err(too_short()),
             _ => Ok(keep_alive),
         }
     }
 
-    /// Whether closing the connection now would make an incomplete body look complete.
+    /// Returns whether closing the connection now would make an incomplete body look complete.
     pub(crate) fn ends_with_connection(&self) -> bool {
         self.begun && !self.ended && self.framing == Framing::Connection
     }
@@ -146,15 +158,19 @@ impl ResponseWriter {
             return Poll::Ready(Ok(()));
         };
         let mut conn = Pin::new(conn);
-        self.probed += u8::from(ready!(conn.as_mut().poll_write(cx, &[byte]))? > 0);
+        let written = ready!(conn.as_mut().poll_write(cx, &[byte]))?;
+        if written > 0 {
+            self.probed += 1;
+        }
         conn.poll_flush(cx)
     }
 
     /// Encodes a head. `last` is an extra hop-by-hop header line, or empty.
-    fn head(&mut self, head: &ResponseHeader, last: &[u8]) {
+    fn encode_head(&mut self, head: &ResponseHeader, last: &[u8]) {
         let reason = head.get_reason_phrase().unwrap_or_default();
+        // Probes have already written the first bytes of this head.
         self.written += usize::from(std::mem::take(&mut self.probed));
-        // A typical head size, so that the buffer grows at most once.
+        // Reserving a typical head's size makes the buffer grow at most once.
         self.front.reserve(96 + 48 * head.headers.len());
         for part in [VERSION, head.status.as_str(), " ", reason, "\r\n"] {
             self.front.extend_from_slice(part.as_bytes());
@@ -172,19 +188,20 @@ impl ResponseWriter {
         }
         match &mut self.framing {
             Framing::Absent => {}
-            Framing::Connection => self.add(data),
+            Framing::Connection => self.append_data(data),
             Framing::Length(left) => {
                 *left = left
                     .checked_sub(data.len() as u64)
                     .ok_or_else(|| internal("response body exceeds Content-Length"))?;
-                self.add(data);
+                self.append_data(data);
             }
             // An empty chunk would terminate the body.
-            Framing::Chunks(_) if data.is_empty() => {}
-            Framing::Chunks(_) => {
-                let _ = write!(self.front, "{:x}\r\n", data.len()); // Infallible.
-                self.add(data);
-                self.after(b"\r\n");
+            Framing::Chunks { .. } if data.is_empty() => {}
+            Framing::Chunks { .. } => {
+                // Writing to a `Vec` cannot fail.
+                let _ = write!(self.front, "{:x}\r\n", data.len());
+                self.append_data(data);
+                self.append_framing(b"\r\n");
             }
         }
         if end { self.end(None) } else { Ok(()) }
@@ -192,33 +209,26 @@ impl ResponseWriter {
 
     /// Queues the end of the body, with trailers if they are allowed.
     pub(crate) fn end(&mut self, trailers: Option<&HeaderMap>) -> Result<()> {
-        if std::mem::replace(&mut self.ended, true) {
+        if self.ended {
             return Ok(());
         }
-        match &self.framing {
-            Framing::Length(left) if *left > 0 => return Err(short()),
-            Framing::Chunks(allows_trailers) => {
-                match trailers.filter(|trailers| *allows_trailers && !trailers.is_empty()) {
-                    None => self.after(LAST_CHUNK),
-                    Some(trailers) => {
-                        let mut lines = b"0\r\n".to_vec();
-                        for (name, value) in trailers {
-                            lines.extend_from_slice(name.as_str().as_bytes());
-                            lines.extend_from_slice(b": ");
-                            lines.extend_from_slice(value.as_bytes());
-                            lines.extend_from_slice(b"\r\n");
-                        }
-                        lines.extend_from_slice(b"\r\n");
-                        self.after(&lines);
-                    }
+        self.ended = true;
+
+        match self.framing {
+            Framing::Length(left) if left > 0 => return Err(too_short()),
+            Framing::Chunks { allows_trailers } => match trailers {
+                Some(trailers) if allows_trailers && !trailers.is_empty() => {
+                    self.append_framing(&last_chunk_with(trailers));
                 }
-            }
+                _ => self.append_framing(LAST_CHUNK),
+            },
             Framing::Length(_) | Framing::Connection | Framing::Absent => {}
         }
         Ok(())
     }
 
-    fn add(&mut self, data: Bytes) {
+    /// Appends body data. A large chunk is kept as it is, instead of being copied.
+    fn append_data(&mut self, data: Bytes) {
         if data.len() <= MAX_COPY {
             self.front.extend_from_slice(&data);
         } else {
@@ -227,7 +237,7 @@ impl ResponseWriter {
     }
 
     /// Appends bytes after everything already queued.
-    fn after(&mut self, bytes: &[u8]) {
+    fn append_framing(&mut self, bytes: &[u8]) {
         let last = if self.chunk.is_empty() { &mut self.front } else { &mut self.back };
         last.extend_from_slice(bytes);
     }
@@ -236,27 +246,34 @@ impl ResponseWriter {
         self.front.len() + self.chunk.len() + self.back.len()
     }
 
-    /// Whether another chunk can be batched. Always false for a bodiless response: its chunks are discarded, so the
-    /// queue would never fill and the caller would never flush.
+    /// Returns whether another chunk can be batched. A bodiless response never has room: its chunks are discarded, so
+    /// the queue would never fill and the caller would never flush.
     pub(crate) fn has_room(&self) -> bool {
         self.framing != Framing::Absent && self.queued() <= MAX_COPY
     }
 
-    /// Whether all queued bytes have been written.
+    /// Returns whether all queued bytes have been written.
     pub(crate) fn is_flushed(&self) -> bool {
         self.queued() == 0
+    }
+
+    /// Returns what remains to be written of each of the three buffers.
+    fn unwritten(&self) -> [IoSlice<'_>; 3] {
+        let mut parts: [&[u8]; 3] = [&self.front, &self.chunk, &self.back];
+        let mut skip = self.written;
+        for part in &mut parts {
+            let skipped = skip.min(part.len());
+            *part = &part[skipped..];
+            skip -= skipped;
+        }
+        parts.map(IoSlice::new)
     }
 
     /// Writes all queued bytes, then clears the buffers.
     pub(crate) fn poll_flush(&mut self, conn: &mut Conn, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut conn = Pin::new(conn);
         while self.written < self.queued() {
-            let mut skip = self.written;
-            let parts = [&self.front[..], &self.chunk, &self.back].map(|part| {
-                let skipped = skip.min(part.len());
-                skip -= skipped;
-                IoSlice::new(&part[skipped..])
-            });
+            let parts = self.unwritten();
             let written = if self.chunk.is_empty() {
                 ready!(conn.as_mut().poll_write(cx, &parts[0]))?
             } else {
@@ -267,6 +284,7 @@ impl ResponseWriter {
             }
             self.written += written;
         }
+
         ready!(conn.poll_flush(cx))?;
         self.front.clear();
         self.chunk = Bytes::new();
@@ -276,7 +294,20 @@ impl ResponseWriter {
     }
 }
 
-fn short() -> Box<Error> {
+/// Encodes a last chunk that has trailers.
+fn last_chunk_with(trailers: &HeaderMap) -> Vec<u8> {
+    let mut lines = b"0\r\n".to_vec();
+    for (name, value) in trailers {
+        lines.extend_from_slice(name.as_str().as_bytes());
+        lines.extend_from_slice(b": ");
+        lines.extend_from_slice(value.as_bytes());
+        lines.extend_from_slice(b"\r\n");
+    }
+    lines.extend_from_slice(b"\r\n");
+    lines
+}
+
+fn too_short() -> Box<Error> {
     internal("response body shorter than Content-Length")
 }
 

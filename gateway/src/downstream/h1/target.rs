@@ -10,12 +10,13 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{Method, Uri, uri};
 use piko_policy::Failure;
 
-/// Maximum target length in bytes, the limit of the `http` crate. NGINX allows 8 KiB; browsers can send 64 KiB or more.
+/// The maximum target length in bytes, which is the limit of the `http` crate. NGINX allows 8 KiB, but browsers can
+/// send 64 KiB or more.
 pub(crate) const MAX: usize = u16::MAX as usize - 1;
 
-/// Bytes that `http` rejects in a path.
+/// The bytes that `http` rejects in a path.
 const NOT_IN_PATH: &[u8] = b"<>`";
-/// Bytes that `http` rejects in a query.
+/// The bytes that `http` rejects in a query.
 const NOT_IN_QUERY: &[u8] = b"<>\"";
 
 /// Parses a target. The absolute form keeps its authority, for comparison with `Host`.
@@ -27,6 +28,7 @@ pub(crate) fn parse(target: Bytes, method: &Method) -> Result<Uri, Failure> {
     if target.contains(&b'#') {
         return Err(Failure::BadRequest);
     }
+
     let mut parts = uri::Parts::default();
     match target.first() {
         Some(b'/') => parts.path_and_query = Some(path_and_query(target)?),
@@ -49,8 +51,9 @@ fn absolute(target: &Bytes, parts: &mut uri::Parts) -> Result<(), Failure> {
         Some((scheme, rest.strip_prefix(b"://")?))
     });
     let (scheme, rest) = scheme.ok_or(Failure::BadRequest)?;
-    let path = rest.iter().position(|byte| matches!(byte, b'/' | b'?')).unwrap_or(rest.len());
-    let (authority, path) = rest.split_at(path);
+
+    let path_start = rest.iter().position(|byte| matches!(byte, b'/' | b'?')).unwrap_or(rest.len());
+    let (authority, path) = rest.split_at(path_start);
     parts.scheme = Some(scheme);
     parts.authority = Some(Authority::try_from(authority).map_err(|_| Failure::InvalidHost)?);
     parts.path_and_query = Some(match path.first() {
@@ -61,12 +64,14 @@ fn absolute(target: &Bytes, parts: &mut uri::Parts) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Parses the origin form. Only a target that `http` rejects is copied and percent-encoded.
 fn path_and_query(text: Bytes) -> Result<PathAndQuery, Failure> {
     if let Ok(whole) = PathAndQuery::from_maybe_shared(text.clone()) {
         return Ok(whole);
     }
-    let query = text.iter().position(|byte| *byte == b'?').unwrap_or(text.len());
-    let (path, query) = text.split_at(query);
+
+    let query_start = text.iter().position(|byte| *byte == b'?').unwrap_or(text.len());
+    let (path, query) = text.split_at(query_start);
     let encoded = [encoded(path, NOT_IN_PATH), encoded(query, NOT_IN_QUERY)].concat();
     if encoded.len() > MAX {
         return Err(Failure::TargetTooLong);
@@ -80,7 +85,8 @@ fn encoded(text: &[u8], forbidden: &[u8]) -> Vec<u8> {
     let mut encoded = Vec::with_capacity(text.len() + 16);
     for &byte in text {
         if forbidden.contains(&byte) || !utf8 && !byte.is_ascii() {
-            let _ = write!(encoded, "%{byte:02X}"); // Infallible.
+            // Writing to a `Vec` cannot fail.
+            let _ = write!(encoded, "%{byte:02X}");
         } else {
             encoded.push(byte);
         }

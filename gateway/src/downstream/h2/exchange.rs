@@ -25,13 +25,16 @@ struct Streams {
     request: RecvBuffer,
     /// All data has been read. Trailers may follow.
     data_done: bool,
+    /// The trailers, or their absence, have been read too.
     request_done: bool,
     respond: SendResponse<Bytes>,
+    /// The stream for the response body, once the final head has been sent.
     response: Option<SendStream<Bytes>>,
     /// The queued chunk, waiting for flow control window.
     pending: Bytes,
     /// The response ends after the queued chunk.
     end_queued: bool,
+    /// The response has been ended or reset.
     ended: bool,
     /// This node reset the stream with `HTTP_1_1_REQUIRED`.
     http1_required: bool,
@@ -61,13 +64,15 @@ impl Http2 {
     }
 }
 
-/// Whether the service only offers connection-based authentication. Browsers retry over HTTP/1.1 on `HTTP_1_1_REQUIRED`
-/// (RFC 9113, section 7), whereas they would display an error response. Like IIS, we reset the very first request,
-/// because Chromium cannot switch versions in the middle of a login.
+/// Returns whether the service offers only connection-based authentication. Browsers retry over HTTP/1.1 on
+/// `HTTP_1_1_REQUIRED` (RFC 9113, section 7), whereas they would display an error response. Like IIS, the node resets
+/// the very first request, because Chromium cannot switch versions in the middle of a login.
 fn needs_http1(head: &ResponseHeader) -> bool {
     let refused = AgentFailure::ConnectionAuth.row().code;
-    head.headers.get(headers::ERROR).is_some_and(|code| code == refused)
-        || head.status == StatusCode::UNAUTHORIZED && ntlm::offers_only_ntlm(&head.headers)
+    if head.headers.get(headers::ERROR).is_some_and(|code| code == refused) {
+        return true;
+    }
+    head.status == StatusCode::UNAUTHORIZED && ntlm::offers_only_ntlm(&head.headers)
 }
 
 /// Attributes a send error to the client: h2 refuses to send on a stream that the client has just reset.
@@ -102,13 +107,14 @@ impl ClientExchange for Http2 {
         if streams.request_done {
             return Poll::Ready(Ok(BodyChunk::End));
         }
+
         let trailers = ready!(streams.request.poll_trailers(cx));
         streams.request_done = true;
         let trailers = trailers.or_err(ErrorType::ReadError, "reading request trailers")?;
         Poll::Ready(Ok(trailers.map_or(BodyChunk::End, BodyChunk::Trailers)))
     }
 
-    /// Ready once the client has reset the stream or closed the connection.
+    /// Polls until the client has reset the stream or closed the connection.
     fn poll_disconnect(&self, cx: &mut Context<'_>) -> Poll<Box<Error>> {
         let streams = &mut *self.streams.lock();
         if streams.http1_required {
@@ -132,6 +138,7 @@ impl ClientExchange for Http2 {
         for name in headers::CONNECTION_ONLY {
             head.remove_header(name);
         }
+
         if needs_http1(&head) {
             streams.respond.send_reset(Reason::HTTP_1_1_REQUIRED);
             streams.ended = true;
@@ -139,6 +146,7 @@ impl ClientExchange for Http2 {
             self.stats.set_response_head(head);
             return Ok(());
         }
+
         let mut parts = head.as_owned_parts();
         parts.version = Version::HTTP_2;
         headers::keep_unindexed(&mut parts.headers);
@@ -177,6 +185,7 @@ impl ClientExchange for Http2 {
                 return Poll::Ready(Ok(()));
             }
         };
+
         while !streams.pending.is_empty() {
             response.reserve_capacity(streams.pending.len());
             let granted = match ready!(response.poll_capacity(cx)) {
@@ -194,6 +203,7 @@ impl ClientExchange for Http2 {
             response.send_data(chunk, last).or_err(ErrorType::WriteError, "sending response body")?;
             streams.ended = last;
         }
+
         if streams.end_queued && !streams.ended {
             streams.ended = true;
             let sent = response.send_data(Bytes::new(), true);

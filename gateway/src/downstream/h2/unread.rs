@@ -8,12 +8,13 @@ use tokio::time::Instant;
 
 use super::exchange::Http2;
 
-/// Minimum time between passes. A few thousand frames can arrive in it.
+/// The minimum time between passes. A few thousand frames can arrive in it.
 const INTERVAL: Duration = Duration::from_millis(1);
 
 /// The request bodies of one connection that are still arriving.
 pub(crate) struct UnreadBodies {
     bodies: Vec<Weak<Http2>>,
+    /// The earliest time of the next pass.
     next: Instant,
 }
 
@@ -27,7 +28,8 @@ impl UnreadBodies {
         self.bodies.push(Arc::downgrade(exchange));
     }
 
-    /// Call after every read from the connection.
+    /// Coalesces the frames of every tracked body, at most once per [`INTERVAL`]. The caller does this after every read
+    /// from the connection.
     pub(crate) fn coalesce(&mut self) {
         if self.bodies.is_empty() || Instant::now() < self.next {
             return;

@@ -9,11 +9,11 @@ use piko_policy::ClientAddress;
 use crate::config::TrustedProxies;
 
 pub(super) const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-/// Maximum `X-Forwarded-For` entries to examine. No legitimate chain is longer.
+/// The maximum number of `X-Forwarded-For` entries to examine. No legitimate chain is longer.
 const MAX_HOPS: usize = 64;
 
-/// Walks `X-Forwarded-For` from right to left, up to the first untrusted address. If that one cannot be read, the client
-/// is unknown: the proxy that reported it must not take its place in IP rules.
+/// Walks `X-Forwarded-For` from right to left, up to the first untrusted address. If that one cannot be read, the
+/// client is unknown: the proxy that reported it must not take its place in IP rules.
 ///
 /// `proxy` is the sender of the PROXY protocol header that named `peer`, if there was one.
 pub(super) fn resolve(
@@ -28,6 +28,7 @@ pub(super) fn resolve(
     {
         unvouched.push(proxy.to_canonical());
     }
+
     let mut client = peer;
     for (hop, item) in entries(headers).enumerate() {
         if !trusted.contains(client) {
@@ -44,7 +45,7 @@ pub(super) fn resolve(
     ClientAddress::reported(Some(client), unvouched)
 }
 
-/// The client of a request that a node of release 0.3.0 or earlier relays, which has appended its own peer to
+/// Returns the client of a request that a node of release 0.3.0 or earlier relays, which has appended its own peer to
 /// `X-Forwarded-For`.
 pub(crate) fn relayed_client(headers: &HeaderMap, trusted: &TrustedProxies) -> ClientAddress {
     match entries(headers).next().and_then(address) {
@@ -53,13 +54,13 @@ pub(crate) fn relayed_client(headers: &HeaderMap, trusted: &TrustedProxies) -> C
     }
 }
 
-/// Whether `X-Forwarded-For` has an entry.
+/// Returns whether `X-Forwarded-For` has an entry.
 pub(super) fn has_entries(headers: &HeaderMap) -> bool {
     entries(headers).next().is_some()
 }
 
-/// Whether `Forwarded` names anyone but `client`. Services parse that header loosely, so every `for=` counts, even within
-/// another parameter.
+/// Returns whether `Forwarded` names anyone but `client`. Services parse that header loosely, so every `for=` counts,
+/// even within another parameter.
 pub(super) fn forwarded_disagrees(headers: &HeaderMap, client: Option<IpAddr>) -> bool {
     headers.get_all(FORWARDED).iter().any(|line| {
         let line = String::from_utf8_lossy(line.as_bytes()).to_ascii_lowercase().replace([' ', '\t'], "");
@@ -70,7 +71,7 @@ pub(super) fn forwarded_disagrees(headers: &HeaderMap, client: Option<IpAddr>) -
     })
 }
 
-/// The entries of `X-Forwarded-For`, nearest first. Empty ones do not count (RFC 9110, section 5.6.1.2).
+/// Returns the entries of `X-Forwarded-For`, nearest first. Empty ones do not count (RFC 9110, section 5.6.1.2).
 fn entries(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
     let lines = headers.get_all(FOR).into_iter().rev();
     let items = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));

@@ -1,5 +1,5 @@
-//! State shared by the requests of an HTTP/1 connection: its peer address, and an NTLM or Negotiate login (RFC 4559,
-//! section 6).
+//! The state that the requests of an HTTP/1 connection share: its peer address, and an NTLM or Negotiate login (RFC
+//! 4559, section 6).
 //!
 //! After the first request with such credentials, every request on the connection carries the connection's name and
 //! goes to the same agent, which pins a service connection to it. HTTP/2 is excluded, because requests from many users
@@ -12,12 +12,13 @@ use http::{HeaderMap, HeaderValue};
 use piko_wire::ntlm::has_connection_auth;
 use pingora_http::RequestHeader;
 
-/// State shared by all requests on an HTTP/1 client connection.
+/// The state that all requests on an HTTP/1 client connection share.
 #[derive(Default)]
 pub(crate) struct Connection {
     /// The formatted peer address.
     address: OnceLock<HeaderValue>,
-    /// Assigned when a login starts. Random, so it is unguessable and needs no coordination between nodes.
+    /// The connection's name, which is assigned when a login starts. It is random, so it is unguessable and needs no
+    /// coordination between nodes.
     name: OnceLock<HeaderValue>,
 }
 
@@ -34,12 +35,12 @@ impl Connection {
         }
     }
 
-    /// The peer address, formatted once per connection.
+    /// Returns the peer address, formatted once per connection.
     pub(crate) fn address(&self, address: IpAddr) -> &HeaderValue {
         self.address.get_or_init(|| address_value(address))
     }
 
-    /// The connection's name, if a login has started.
+    /// Returns the connection's name, if a login has started.
     pub(crate) fn name(&self) -> Option<&HeaderValue> {
         self.name.get()
     }

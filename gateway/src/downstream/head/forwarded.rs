@@ -33,7 +33,7 @@ pub(crate) struct ClientInfo {
     trusted: bool,
     /// The nearest untrusted address in the chain, which is taken as the client.
     pub(crate) address: ClientAddress,
-    /// The trusted proxy sent `X-Forwarded-For`, so the node knows better than its other headers who the client is.
+    /// A trusted proxy sent `X-Forwarded-For`. The client that it yields then overrides the proxy's other headers.
     has_chain: bool,
     /// The scheme between the peer and this node: `http` or `https`.
     scheme: &'static str,
@@ -56,6 +56,7 @@ impl ClientInfo {
             is_proxied: head.headers.keys().any(is_forwarding_header),
             ..ClientInfo::default()
         };
+
         if info.is_proxied && !info.trusted {
             let names: Vec<_> =
                 head.headers.keys().filter(|name| is_forwarding_header(name)).cloned().collect();
@@ -63,6 +64,7 @@ impl ClientInfo {
                 head.remove_header(name);
             }
         }
+
         let proxy = exchange::proxy_of(head);
         info.address = match peer {
             Some(peer) if info.is_proxied || proxy.is_some() => {
@@ -77,13 +79,13 @@ impl ClientInfo {
         info
     }
 
-    /// Makes `X-Real-IP` and `Forwarded` agree with `X-Forwarded-For`. Many load balancers set only the last, and pass on
-    /// the other two from their client.
+    /// Makes `X-Real-IP` and `Forwarded` agree with `X-Forwarded-For`. Many load balancers set only the last, and pass
+    /// on the other two from their client.
     fn correct_address_headers(&self, head: &mut RequestHeader) {
         if head.remove_header(&REAL_IP).is_some()
             && let Some(client) = self.address.ip()
         {
-            // It fails only on conversion, and both arguments are already parsed.
+            // Inserting fails only on conversion, and both arguments are already parsed.
             let _ = head.insert_header(REAL_IP, address_value(client));
         }
         if client_chain::forwarded_disagrees(&head.headers, self.address.ip()) {
@@ -91,15 +93,18 @@ impl ClientInfo {
         }
     }
 
-    /// The client address for logs. Includes the port if the client is the direct peer.
+    /// Returns the client address for logs. It includes the port if the client is the direct peer.
     pub(crate) fn client(&self) -> Option<String> {
-        match (self.peer, self.address.ip()) {
-            (Some(peer), client) if client.is_none_or(|client| peer.ip() == client) => Some(peer.to_string()),
-            (_, client) => client.map(|client| client.to_string()),
+        let client = self.address.ip();
+        if let Some(peer) = self.peer
+            && client.is_none_or(|client| peer.ip() == client)
+        {
+            return Some(peer.to_string());
         }
+        client.map(|client| client.to_string())
     }
 
-    /// Whether the client used TLS, to this node or to a trusted proxy.
+    /// Returns whether the client used TLS, to this node or to a trusted proxy.
     pub(crate) fn is_secure(&self, headers: &HeaderMap) -> bool {
         if self.trusted
             && let Some(is_secure) = is_forwarded_secure(headers)
@@ -130,6 +135,7 @@ impl ClientInfo {
         if let Some(host) = host.and_then(|host| HeaderValue::from_bytes(host.as_bytes()).ok()) {
             headers.entry(HOST).or_insert(host);
         }
+
         if self.trusted {
             if self.has_chain
                 && let Some(client) = self.address.ip()
@@ -139,7 +145,8 @@ impl ClientInfo {
             // The other values that the proxy omitted would be guesses.
             return;
         }
-        // The client's own have been stripped, so any that are present are a plugin's.
+
+        // The client's own forwarding headers have been stripped, so any that are present are a plugin's.
         if let Some(peer) = peer {
             if let Ok(element) = element(peer.to_str().unwrap_or_default(), host, self.scheme).try_into() {
                 headers.entry(FORWARDED).or_insert(element);
@@ -159,18 +166,20 @@ impl ClientInfo {
     }
 }
 
-/// Matches all of `X-Forwarded-*`, because proxies also use that prefix for verified users and certificates.
+/// Returns whether only a trusted proxy may set this header. That covers all of `X-Forwarded-*`, because proxies also
+/// use the prefix for verified users and certificates.
 fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with("x-forwarded-")
 }
 
-/// Whether the first proxy received the request over TLS, if it says so. Traefik writes `wss` for a WebSocket.
+/// Returns whether the first proxy received the request over TLS, or `None` without `X-Forwarded-Proto`. Traefik writes
+/// `wss` for a WebSocket.
 pub(crate) fn is_forwarded_secure(headers: &HeaderMap) -> Option<bool> {
     let first = headers.get(PROTO)?.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii();
     Some(first.eq_ignore_ascii_case(b"https") || first.eq_ignore_ascii_case(b"wss"))
 }
 
-/// One element of `Forwarded` (RFC 7239, section 4).
+/// Formats one element of `Forwarded` (RFC 7239, section 4).
 fn element(from: &str, host: Option<&str>, scheme: &str) -> String {
     let (open, close) = if from.contains(':') { ("\"[", "]\"") } else { ("", "") };
     match host.filter(|host| !host.contains(['"', '\\'])) {
@@ -185,7 +194,9 @@ fn element(from: &str, host: Option<&str>, scheme: &str) -> String {
 /// Appends to a list header and folds it into one line, because CGI only sees one.
 fn extend(headers: &mut HeaderMap, name: HeaderName, item: &HeaderValue) {
     match headers.entry(name) {
-        Entry::Vacant(entry) => drop(entry.insert(item.clone())),
+        Entry::Vacant(entry) => {
+            entry.insert(item.clone());
+        }
         Entry::Occupied(mut entry) => {
             let items: Vec<_> = entry.iter().chain([item]).map(HeaderValue::as_bytes).collect();
             // Valid values remain valid when joined.
@@ -201,22 +212,23 @@ fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
     }
 }
 
-/// The port of an authority, if present.
+/// Returns the port of an authority, if present.
 fn port(authority: &str) -> Option<u16> {
     authority.rsplit_once(':')?.1.parse().ok()
 }
 
-/// The peer address as the operating system reports it.
+/// Returns the peer address as the operating system reports it.
 fn client_addr(session: &Session) -> Option<SocketAddr> {
     session.client_addr().and_then(|addr| addr.as_inet()).copied()
 }
 
-/// The peer address for logs, headers and plugins. Unmaps the `::ffff:a.b.c.d` form that dual-stack sockets report.
+/// Returns the peer address for logs, headers and plugins, without the `::ffff:a.b.c.d` form that dual-stack sockets
+/// report.
 pub(crate) fn client(session: &Session) -> Option<SocketAddr> {
     client_addr(session).map(|addr| SocketAddr::new(addr.ip().to_canonical(), addr.port()))
 }
 
-/// The scheme of the connection to this node.
+/// Returns the scheme of the connection to this node.
 pub(crate) fn scheme(session: &Session) -> &'static str {
     let tls = session.digest().is_some_and(|digest| digest.ssl_digest.is_some());
     if tls { "https" } else { "http" }

@@ -6,15 +6,15 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 
 pub(super) const HEADER: HeaderName = HeaderName::from_static("cdn-loop");
 pub(super) const MARK: HeaderValue = HeaderValue::from_static("piko");
-/// More than any intended chain of gateways adds.
+/// The number of marks that indicates a loop. It is more than any intended chain of gateways adds.
 const MAX_MARKS: usize = 10;
 
-/// Whether the request has passed too many gateways.
+/// Returns whether the request has passed too many gateways.
 pub(crate) fn is_looping(headers: &HeaderMap) -> bool {
     marks(headers) >= MAX_MARKS
 }
 
-/// The number of gateways that have marked the request.
+/// Returns the number of gateways that have marked the request.
 pub(crate) fn marks(headers: &HeaderMap) -> usize {
     let items =
         headers.get_all(HEADER).into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));

@@ -1,15 +1,18 @@
-//! Cross-origin check for TCP over WebSocket.
+//! The cross-origin check for TCP over WebSocket.
 //!
 //! Browsers let any page open a WebSocket to any reachable host, including localhost, and identify the page in `Origin`
 //! (RFC 6455, section 10.2). TCP services such as databases cannot check that header, so the node does.
 
 use http::{HeaderMap, HeaderValue, header};
 
-/// Whether `Origin` differs from `host`. Non-browser clients send no `Origin` and pass.
+/// Returns whether `Origin` differs from `host`. Non-browser clients send no `Origin` and pass.
 pub(crate) fn is_cross_origin(headers: &HeaderMap, host: Option<&str>) -> bool {
     let Some(origin) = headers.get(header::ORIGIN).map(HeaderValue::to_str) else { return false };
-    let site = origin.ok().and_then(|origin| origin.split_once("://"));
-    !site.zip(host).is_some_and(|((_, site), host)| site.eq_ignore_ascii_case(host))
+    let Some(host) = host else { return true };
+    match origin.ok().and_then(|origin| origin.split_once("://")) {
+        Some((_scheme, site)) => !site.eq_ignore_ascii_case(host),
+        None => true,
+    }
 }
 
 #[cfg(test)]

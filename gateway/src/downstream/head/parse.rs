@@ -15,17 +15,17 @@ use piko_policy::{Selector, parse_tcp_target};
 /// The parts of a request head that affect routing and framing.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ParsedHead {
-    /// From `Host`, or else from the request target.
+    /// The authority from `Host`, or else from the request target.
     pub(crate) authority: Option<uri::Authority>,
     /// `Host` is present but empty, and the target has no authority.
     empty_host: bool,
-    /// Body framing.
+    /// The framing of the body.
     pub(crate) body: Framing,
     /// The requested protocol upgrade.
     pub(crate) upgrade: Option<Upgrade>,
     /// The address that the client names behind the endpoint.
     pub(crate) destination: Option<Box<DestinationAddr>>,
-    /// Header list size: names, values and 32 bytes per header (RFC 9113, section 6.5.2).
+    /// The size of the header list: its names, its values and 32 bytes per header (RFC 9113, section 6.5.2).
     pub(crate) header_bytes: usize,
 }
 
@@ -64,8 +64,7 @@ impl ParsedHead {
         } else {
             framing(head, protocols.as_ref())?
         };
-        let mut destination = None;
-        let upgrade = upgrade(head, protocols, authority.as_ref(), &mut destination)?;
+        let (upgrade, destination) = upgrade(head, protocols, authority.as_ref())?;
         Ok(ParsedHead {
             authority,
             empty_host,
@@ -76,7 +75,7 @@ impl ParsedHead {
         })
     }
 
-    /// The listener protocol that the request needs.
+    /// Returns the listener protocol that the request needs.
     pub(crate) fn protocol(&self) -> Protocol {
         match self.upgrade {
             Some(Upgrade::Tcp(..)) => Protocol::Tcp,
@@ -94,12 +93,16 @@ impl ParsedHead {
         self.destination.take_if(|destination| destination.host.is_none());
     }
 
-    /// The host as the client wrote it, with its port.
+    /// Returns the host as the client wrote it, with its port.
     pub(crate) fn host(&self) -> Option<&str> {
-        self.authority.as_ref().map(uri::Authority::as_str).or(self.empty_host.then_some(""))
+        match &self.authority {
+            Some(authority) => Some(authority.as_str()),
+            None if self.empty_host => Some(""),
+            None => None,
+        }
     }
 
-    /// How the request selects its endpoint, unless its port has.
+    /// Returns how the request selects its endpoint, for when its port has not already done so.
     pub(crate) fn selector(&self, head: &RequestHeader) -> Selector<'_> {
         match &self.upgrade {
             _ if self.host().is_none() && head.version == Version::HTTP_11 => Selector::MissingHost,
@@ -117,57 +120,74 @@ pub(crate) fn well_formed(head: &RequestHeader) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The checks of [`well_formed`], except for the body length. Returns the authority.
+/// Runs the checks of [`well_formed`], except for the body length. Returns the authority.
 fn validate(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
     if head.method == Method::CONNECT {
         return Err(Failure::Connect);
     }
+    let authority = validate_authority(head)?;
+    validate_path(head)?;
+    Ok(authority)
+}
+
+/// Returns the one authority that `Host` and the target agree on. An empty `Host` counts as absent.
+fn validate_authority(head: &RequestHeader) -> Result<Option<uri::Authority>, Failure> {
     let mut hosts = head.headers.get_all(header::HOST).into_iter();
     let host = hosts.next();
     if hosts.next().is_some() {
         return Err(Failure::InvalidHost);
     }
-    let host = host.filter(|host| !host.is_empty());
-    let host = host.map(|host| uri::Authority::try_from(host.as_bytes()).map_err(|_| Failure::InvalidHost));
-    let named = head.uri.authority();
-    let authority = host.transpose()?.or_else(|| named.cloned());
-    if let Some(authority) = &authority {
-        let has_userinfo = authority.as_str().contains('@');
-        // Parsers differ on which part of these is the host.
-        if has_userinfo || authority.as_str().contains(',') {
-            return Err(Failure::InvalidHost);
+
+    let in_target = head.uri.authority();
+    let authority = match (host, in_target) {
+        (Some(host), _) if !host.is_empty() => {
+            uri::Authority::try_from(host.as_bytes()).map_err(|_| Failure::InvalidHost)?
         }
-        // HTTP/2 and absolute-form HTTP/1 requests can carry both an authority and `Host`. They must agree.
-        if named.is_some_and(|named| named != authority) {
-            return Err(Failure::InvalidHost);
-        }
+        (_, Some(in_target)) => in_target.clone(),
+        (_, None) => return Ok(None),
+    };
+
+    // With userinfo or a comma, parsers differ on which part is the host.
+    if authority.as_str().contains('@') || authority.as_str().contains(',') {
+        return Err(Failure::InvalidHost);
     }
+    // HTTP/2 and absolute-form HTTP/1 requests can carry both an authority and `Host`. They must agree.
+    if in_target.is_some_and(|in_target| *in_target != authority) {
+        return Err(Failure::InvalidHost);
+    }
+    Ok(Some(authority))
+}
+
+fn validate_path(head: &RequestHeader) -> Result<(), Failure> {
     let is_forbidden = |byte: &u8| byte.is_ascii_control() || *byte == b' ';
     let path = head.raw_path();
     // `*` is only valid for OPTIONS (RFC 9110, section 7.1). An HTTP/2 client can omit the leading slash, which would
     // break code that matches or prefixes paths.
-    let is_path = path.starts_with(b"/") || path == b"*" && head.method == Method::OPTIONS;
+    let is_path = path.starts_with(b"/") || (path == b"*" && head.method == Method::OPTIONS);
     if !is_path || path.iter().any(is_forbidden) {
         return Err(Failure::BadRequest);
     }
-    Ok(authority)
+    Ok(())
 }
 
-/// The unvalidated host, for logging a request that did not parse. HTTP/1.1 requires one (RFC 9112, section 3.2). An
-/// empty `Host` is ignored if the target has an authority.
+/// Returns the unvalidated host, for logging a request that did not parse. HTTP/1.1 requires one (RFC 9112, section
+/// 3.2). An empty `Host` is ignored if the target has an authority.
 pub(crate) fn authority(head: &RequestHeader) -> Result<Option<&str>, Failure> {
-    let named = head.uri.authority().map(uri::Authority::as_str);
-    let host = head.headers.get(header::HOST).filter(|host| named.is_none() || !host.is_empty());
-    let host = host.map(|host| host.to_str().map_err(|_| Failure::InvalidHost));
-    let authority = host.transpose()?.or(named);
+    let in_target = head.uri.authority().map(uri::Authority::as_str);
+    let authority = match head.headers.get(header::HOST) {
+        Some(host) if in_target.is_none() || !host.is_empty() => {
+            Some(host.to_str().map_err(|_| Failure::InvalidHost)?)
+        }
+        _ => in_target,
+    };
     if authority.is_none() && head.version == Version::HTTP_11 {
         return Err(Failure::InvalidHost);
     }
     Ok(authority)
 }
 
-/// The body framing of an HTTP/1 request (RFC 9112, section 6.3). Conflicting framing and codings other than `chunked`
-/// are rejected to prevent smuggling. `protocols` is the requested upgrade.
+/// Returns the body framing of an HTTP/1 request (RFC 9112, section 6.3). Conflicting framing and codings other than
+/// `chunked` are rejected to prevent smuggling. `protocols` is the requested upgrade.
 pub(crate) fn framing(head: &RequestHeader, protocols: Option<&HeaderValue>) -> Result<Framing, Failure> {
     let framing = body_framing(head)?;
     match protocols {
@@ -184,6 +204,7 @@ fn body_framing(head: &RequestHeader) -> Result<Framing, Failure> {
     if length.is_some() || head.version != Version::HTTP_11 {
         return Err(Failure::BadRequest);
     }
+
     let mut codings = head.headers.get_all(header::TRANSFER_ENCODING).into_iter();
     let first = codings.next();
     if codings.next().is_some() {
@@ -197,25 +218,25 @@ fn body_framing(head: &RequestHeader) -> Result<Framing, Failure> {
     }
 }
 
-/// The requested upgrade protocols that can be forwarded. Others are ignored, as RFC 9110 allows: Java and curl offer
-/// h2c on ordinary requests.
+/// Returns the requested upgrade protocols that can be forwarded. Others are ignored, as RFC 9110 allows: Java and curl
+/// offer h2c on ordinary requests.
 pub(crate) fn protocols(head: &RequestHeader) -> Option<HeaderValue> {
     let requested =
         head.version == Version::HTTP_11 && header_has_token(&head.headers, header::CONNECTION, "upgrade");
     if requested { framing::upgrades(&head.headers) } else { None }
 }
 
-/// The upgrade to forward, if any. Sets `destination` if a TCP connection names one.
+/// Returns the upgrade to forward, if any, and the destination that a TCP connection names.
 fn upgrade(
     head: &RequestHeader,
     protocols: Option<HeaderValue>,
     authority: Option<&uri::Authority>,
-    destination: &mut Option<Box<DestinationAddr>>,
-) -> Result<Option<Upgrade>, Failure> {
+) -> Result<(Option<Upgrade>, Option<Box<DestinationAddr>>), Failure> {
     let endpoint = match head.uri.path().strip_prefix(TCP_PATH) {
         Some(endpoint) if head.method == Method::GET => endpoint,
-        _ => return Ok(protocols.map(Upgrade::Service)),
+        _ => return Ok((protocols.map(Upgrade::Service), None)),
     };
+
     let offers = |protocol| protocols.as_ref().is_some_and(|all| headers::has_token(all, protocol));
     let encoding = if offers(TCP_UPGRADE_TOKEN) {
         TcpEncoding::Raw
@@ -229,12 +250,12 @@ fn upgrade(
     } else {
         return Err(Failure::UpgradeRequired);
     };
-    let (endpoint, named) = parse_tcp_target(endpoint)?;
-    if named.is_some() && encoding == TcpEncoding::Datagrams {
+
+    let (endpoint, destination) = parse_tcp_target(endpoint)?;
+    if destination.is_some() && encoding == TcpEncoding::Datagrams {
         return Err(Failure::InvalidDestination);
     }
-    *destination = named.map(Box::new);
-    Ok(Some(Upgrade::Tcp(endpoint, encoding)))
+    Ok((Some(Upgrade::Tcp(endpoint, encoding)), destination.map(Box::new)))
 }
 
 fn header_has_token(headers: &HeaderMap, name: header::HeaderName, token: &str) -> bool {
