@@ -6,10 +6,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use h2::Reason;
-use http::{HeaderMap, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
 use piko_tunnel::liveness::lifecycle::PING_AFTER;
 use piko_tunnel::stream::classify::{FailureClass, overload_reason, tunnel_lost_reason};
 use piko_tunnel::stream::progress::Progress;
+use piko_tunnel::stream::receive::Receiver;
 use piko_wire::{DestinationAddr, RouteId, headers};
 use tokio::time::{sleep, timeout};
 
@@ -19,7 +20,7 @@ use crate::route::retry::missed_destination;
 use crate::route::transport::{PendingResponse, ResponseHead, StreamError, StreamErrorKind, Transport};
 use crate::route::{InFlight, Kind, Router};
 
-/// Maximum attempts at local agents before the stream is refused.
+/// The maximum number of attempts at local agents before the stream is refused.
 pub(super) const MAX_ATTEMPTS: usize = 3;
 
 /// Why a stream was not relayed to its end.
@@ -49,22 +50,23 @@ impl From<StreamError> for Stop {
     }
 }
 
+/// One attempt to deliver a relayed stream, to a local agent or to the next node of a detour.
 pub(super) struct RelayAttempt<'a> {
     pub(super) router: &'a Router,
     pub(super) route: &'a RouteId,
     pub(super) attempts: &'a Attempts,
-    /// Renewed login cookies.
-    pub(super) response_headers: Vec<(http::HeaderName, http::HeaderValue)>,
+    /// The headers to add to the response, which are renewed login cookies.
+    pub(super) response_headers: Vec<(HeaderName, HeaderValue)>,
     pub(super) upstream: InFlight,
     pub(super) transport: Transport,
     pub(super) destination: Option<&'a DestinationAddr>,
     /// The request has no body, or its data is held back until the response, so this node can replay it.
     pub(super) bodiless: bool,
-    /// It is also idempotent.
+    /// The request is idempotent and has no body.
     pub(super) repeatable: bool,
-    /// The sending node could retry it after the loss of a tunnel.
+    /// The sending node could retry the request after the loss of a tunnel.
     pub(super) may_retry: bool,
-    /// Set for a half-open probe of an ejected agent.
+    /// How long to wait for a response, if this is a half-open probe that another upstream could take over.
     pub(super) probe_timeout: Option<Duration>,
     /// After this time without progress, the request counts against the agent's health, and goes on waiting.
     pub(super) overdue_after: Option<Duration>,
@@ -73,21 +75,31 @@ pub(super) struct RelayAttempt<'a> {
 }
 
 impl RelayAttempt<'_> {
-    /// Whether another agent of this node could take the request.
+    /// Returns whether another agent of this node could take the request.
     pub(super) fn can_retry_locally(&self) -> bool {
         self.bodiless
             && self.attempts.count < MAX_ATTEMPTS
             && self.router.alternatives(self.route, self.attempts).local
     }
 
-    /// Whether any other agent could, here or on another node.
+    /// Returns whether any other agent could take the request, on this node or on another.
     pub(super) fn has_alternative(&self) -> bool {
         self.can_retry_locally() || self.router.alternatives(self.route, self.attempts).remote
     }
 
-    /// Names the responding agent for the other node's access log, and reports whether it checks a password. On a detour,
-    /// the last node has done that.
-    pub(super) fn name_agent(&self, response: &mut HeaderMap) {
+    /// Adds this node's headers to the final response.
+    pub(super) fn add_response_headers(&self, response: &mut HeaderMap) {
+        self.name_agent(response);
+        for (name, value) in &self.response_headers {
+            response.append(name, value.clone());
+            // A shared cache must not hand one user's session to another.
+            response.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        }
+    }
+
+    /// Names the responding agent for the other node's access log, and reports whether it checks a password. On a
+    /// detour, the final node has already done both.
+    fn name_agent(&self, response: &mut HeaderMap) {
         let Kind::Agent { agent_id, .. } = self.upstream.target().kind() else { return };
         response.remove(headers::FORWARD);
         if let Ok(id) = HeaderValue::from_str(agent_id) {
@@ -98,7 +110,7 @@ impl RelayAttempt<'_> {
         }
     }
 
-    /// The next response head, unless the request should move to another upstream.
+    /// Waits for the next response head. Fails if the stream does, or if the request should move to another upstream.
     pub(super) async fn next_head(&self, response: &mut PendingResponse) -> Result<ResponseHead, Stop> {
         let head = async {
             let mut head = std::pin::pin!(self.transport.next_head(response));
@@ -114,28 +126,42 @@ impl RelayAttempt<'_> {
             }
         };
         let head = match self.probe_timeout {
-            Some(limit) => timeout(limit, head).await.map_err(|_| {
-                self.upstream.record(Outcome::Bad(Fault::Timeout));
-                Stop::Elsewhere
-            })??,
+            Some(limit) => match timeout(limit, head).await {
+                Ok(head) => head?,
+                Err(_) => {
+                    self.upstream.record(Outcome::Bad(Fault::Timeout));
+                    return Err(Stop::Elsewhere);
+                }
+            },
             None => head.await?,
         };
+
         if let ResponseHead::Final(response) = &head {
-            let class = FailureClass::of_response(response.headers());
-            let outcome = Outcome::of(response.status(), class, &self.router.rules());
-            self.upstream.record(outcome);
-            let not_reached = class.is_some_and(|class| {
-                class == FailureClass::NotReached || missed_destination(response.headers(), self.destination)
-            });
-            if not_reached && self.can_retry_locally()
-                || self.probe_timeout.is_some() && matches!(outcome, Outcome::Bad(_))
-            {
-                return Err(Stop::Elsewhere);
-            }
+            self.check_response(response)?;
         }
         Ok(head)
     }
 
+    /// Records the outcome of a final response. Fails if another upstream should get the request instead.
+    fn check_response(&self, response: &Response<Receiver>) -> Result<(), Stop> {
+        let class = FailureClass::of_response(response.headers());
+        let outcome = Outcome::of(response.status(), class, &self.router.rules());
+        self.upstream.record(outcome);
+
+        let not_reached = class.is_some_and(|class| {
+            class == FailureClass::NotReached || missed_destination(response.headers(), self.destination)
+        });
+        if not_reached && self.can_retry_locally() {
+            return Err(Stop::Elsewhere);
+        }
+        if self.probe_timeout.is_some() && matches!(outcome, Outcome::Bad(_)) {
+            return Err(Stop::Elsewhere);
+        }
+        Ok(())
+    }
+
+    /// Counts the request against the agent's health once it is overdue, unless the tunnel is suspended. The caller has
+    /// already waited for [`PING_AFTER`]. Never returns.
     async fn report_when_overdue(&self) -> Infallible {
         if let Some(overdue) = self.overdue_after {
             sleep(overdue.saturating_sub(PING_AFTER)).await;

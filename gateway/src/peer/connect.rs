@@ -21,9 +21,10 @@ use super::trust::{LinkTrust, PeerCas};
 use crate::cluster::RemoteNode;
 use crate::cluster::trust::{HandshakeError, LinkAuth};
 
-/// Connecting to a node in the same network takes milliseconds.
+/// The timeout for a TCP connection. Connecting to a node in the same network takes milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Why a connection to another node could not be established.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     #[error("connect: {0}")]
@@ -40,28 +41,31 @@ pub(crate) enum LinkError {
     WrongProcess,
 }
 
-/// Opens an authenticated connection to the peer port at an address.
+/// A function that opens an authenticated connection to the peer port at an address.
 pub(crate) type Dial = Box<dyn Fn(String) -> BoxFuture<'static, Result<BoxIo, LinkError>> + Send + Sync>;
 
 pub(crate) fn dial_tcp(link_auth: LinkAuth) -> Dial {
     Box::new(move |addr| {
         let link_auth = link_auth.clone();
         Box::pin(async move {
-            let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await;
-            Ok(link_auth.dial(&addr, stream.map_err(|_| LinkError::ConnectTimeout)??).await?)
+            let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await;
+            let stream = connected.map_err(|_| LinkError::ConnectTimeout)??;
+            Ok(link_auth.dial(&addr, stream).await?)
         })
     })
 }
 
+/// What is needed to open a link or a lane to another node.
 pub(crate) struct Connector {
     pub(crate) dial: Dial,
     pub(crate) cas: PeerCas,
     pub(crate) settings: Settings,
 }
 
+/// An established session with the node process that was dialed.
 pub(super) struct Connection {
     pub(super) opener: Opener,
-    /// Performs the connection's I/O until it closes.
+    /// The future that performs the connection's I/O until it closes.
     pub(super) driver: Pin<Box<dyn Future<Output = SessionError> + Send>>,
     pub(super) control: ControlStream,
 }
@@ -77,10 +81,12 @@ impl Connector {
         let io = (self.dial)(addr.clone()).await?;
         let trust = self.cas.outbound(&addr, &*io)?;
         let io: BoxIo = Box::new(self.settings.tune(io, |io| socket(&**io)));
+
         let settings = Settings { moved: byte_counters.clone(), ..self.settings.clone() };
         let (opener, driver, control): (_, Driver<BoxIo>, _) = node::handshake(io, &settings).await?;
         let driver = Box::pin(drive_while_trusted(driver, trust, node.id.clone()));
         let mut connection = Connection { opener, driver, control };
+
         let expected = tokio::select! {
             // The connection must be driven for the query to be sent.
             ended = &mut connection.driver => return Err(ended.into()),

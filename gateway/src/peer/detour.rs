@@ -3,8 +3,8 @@
 //! ```text
 //! POST /piko/v1/node/through/NODE/METHOD/PATH?QUERY  → that node's response, with x-piko-through
 //! ```
-//! The third node uses only its direct link, so a query crosses at most two. The method is always `POST`, which the admin
-//! port does not forward. A 404 without the header means that nothing was sent on, as with release 0.5.0.
+//! The third node uses only its direct link, so a query crosses at most two. The method is always `POST`, which the
+//! admin port does not forward. A 404 without the header means that nothing was sent on, as with release 0.5.0.
 
 use bytes::Bytes;
 use http::{Method, Response, StatusCode};
@@ -14,7 +14,8 @@ use piko_wire::headers::THROUGH;
 use super::query::{DETOUR_PREFIX, QueryResponse, query_over};
 use crate::route::Links;
 
-/// Passes a query on. Returns `None` for any other query, and without a healthy link to its node.
+/// Forwards a query to the node that its path names. Returns `None` if the query is not a detour, or if there is no
+/// healthy link to that node.
 pub(crate) async fn respond(
     method: &Method,
     path: &str,
@@ -25,7 +26,11 @@ pub(crate) async fn respond(
         return None;
     }
     let (node, method, path) = parse(path)?;
-    let (link, _) = links.by_id(&node.parse().ok()?).filter(|(_, is_good)| *is_good)?;
+    let (link, is_good) = links.by_id(&node.parse().ok()?)?;
+    if !is_good {
+        return None;
+    }
+
     let target = query.map_or_else(|| path.to_owned(), |query| format!("{path}?{query}"));
     let mut response = Response::default();
     match query_over(&link, &method, &target).await {
@@ -40,11 +45,14 @@ pub(crate) async fn respond(
     Some(response)
 }
 
-/// The node, method and path of the inner query.
+/// Parses the node, method and path of the inner query, which must not be another detour.
 fn parse(path: &str) -> Option<(&str, Method, &str)> {
     let (node, rest) = path.strip_prefix(DETOUR_PREFIX)?.split_once('/')?;
     let (method, path) = rest.split_at(rest.find('/')?);
-    (!path.starts_with(DETOUR_PREFIX)).then_some((node, method.parse().ok()?, path))
+    if path.starts_with(DETOUR_PREFIX) {
+        return None;
+    }
+    Some((node, method.parse().ok()?, path))
 }
 
 #[cfg(test)]

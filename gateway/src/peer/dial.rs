@@ -3,7 +3,7 @@
 //! A link is used once the remote process has confirmed its identity, and while it responds to pings. It then also
 //! proves that the node is alive, and synchronizes the table if gossip packets are lost ([`super::sync`]).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, hash_map};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,7 +43,7 @@ const WARN_AFTER_SYNCS: u32 = 4;
 /// The sync count resets after this many polls, one per second, that needed no sync.
 const RESET_AFTER_IDLE_POLLS: u32 = 5;
 
-/// Maintains the outbound links to other nodes.
+/// The keeper of the outbound links to other nodes.
 pub(crate) struct Dialer {
     pub(crate) links: Arc<Links>,
     pub(crate) table: Arc<Table>,
@@ -62,23 +62,19 @@ impl Dialer {
         loop {
             let nodes: HashMap<_, _> =
                 self.table.active_remotes().into_iter().map(|node| (node.as_link(), node)).collect();
-            dialing.retain(|peer, cancel| {
-                let keep = nodes.contains_key(peer);
-                if !keep {
-                    cancel.cancel();
-                }
-                keep
-            });
-            for (peer, node) in nodes {
-                dialing.entry(peer).or_insert_with(|| {
-                    let cancel = stop.child_token();
-                    let worker = self.workers.next();
-                    let polling = poll_updates(node.clone(), self.links.clone());
-                    tasks.spawn_on(cancel.clone().run_until_cancelled_owned(polling).map(drop), worker);
-                    tasks.spawn_on(self.clone().keep_linked(node, lanes.clone(), cancel.clone()), worker);
-                    cancel
-                });
+            for (_, cancel) in dialing.extract_if(|peer, _| !nodes.contains_key(peer)) {
+                cancel.cancel();
             }
+            for (peer, node) in nodes {
+                let hash_map::Entry::Vacant(entry) = dialing.entry(peer) else { continue };
+                let cancel = stop.child_token();
+                let worker = self.workers.next();
+                let polling = poll_updates(node.clone(), self.links.clone());
+                tasks.spawn_on(cancel.clone().run_until_cancelled_owned(polling).map(drop), worker);
+                tasks.spawn_on(self.clone().keep_linked(node, lanes.clone(), cancel.clone()), worker);
+                entry.insert(cancel);
+            }
+
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { break },
                 // Reap finished tasks so that they do not accumulate.
@@ -86,6 +82,7 @@ impl Dialer {
                 () = stop.cancelled() => break,
             }
         }
+
         tasks.shutdown().await;
         lanes.close().await;
     }
@@ -99,8 +96,9 @@ impl Dialer {
     ) {
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
         let mut warned = false;
-        // Shared by all connections to the node, because a decrease would look like a counter reset.
+        // All connections to the node share these counters, because a decrease would look like a counter reset.
         let byte_counters = Arc::default();
+
         // An open link is never dropped here: `serve` sees the cancellation itself, and keeps its streams.
         while let Some(dialed) =
             cancel.run_until_cancelled(self.connector.connect(&node, &byte_counters)).await
@@ -142,6 +140,7 @@ impl Dialer {
         info!(node.id = %node.id, peer.addr = %node.peer_addr, "linked to peer");
         let target = self.targets.add(Kind::Node { id: node.id.clone() }, opener);
         let entry = self.links.register(node.clone(), target.clone());
+
         let (mut sender, mut receiver) = control.split();
         // The control stream carries no messages. Its end means that the other node is shutting down.
         let leaving = async {
@@ -160,14 +159,19 @@ impl Dialer {
             never = target.relieve() => match never {},
             never = distance::measure(&target) => match never {},
         };
+
         // Open streams go on if a partition heals. Also, the announcement that a node has left may overtake its last
         // responses.
         let target = target.clone();
         lanes.finish(async move {
             let _control = (sender, receiver);
+            let drained = async {
+                target.idle().await;
+                sleep(LINGER).await;
+            };
             tokio::select! {
                 _ = driver => {}
-                () = async { target.idle().await; sleep(LINGER).await } => {}
+                () = drained => {}
             }
         });
         reason
@@ -182,7 +186,7 @@ async fn watch_liveness(node: &NodeId, target: &Target, entry: &Entry<'_>) -> In
         if timeout(SUSPECT_AFTER, &mut pong).await.is_err() {
             warn!(node.id = %node, "peer link is not responding; routing around it");
             entry.set_good(false);
-            // No timeout: if the link is dead, its h2 PINGs suspend it and cancel this future.
+            // This needs no timeout: if the link is dead, its h2 PINGs suspend it, which cancels this future.
             pong.await;
             info!(node.id = %node, "peer link recovered");
             entry.set_good(true);
@@ -207,6 +211,7 @@ async fn poll_updates(node: Arc<RemoteNode>, links: Arc<Links>) -> Infallible {
             }
             continue;
         };
+
         let fetched = tokio::select! {
             fetched = sync::try_updates(&links, &node, have) => fetched,
             // A query on a link that has just broken would wait for its timeout.
@@ -220,6 +225,7 @@ async fn poll_updates(node: Arc<RemoteNode>, links: Arc<Links>) -> Infallible {
                 continue;
             }
         };
+
         idle_polls = 0;
         syncs += 1;
         if syncs == WARN_AFTER_SYNCS {
@@ -242,6 +248,6 @@ async fn link_lost(links: &Links, node: &RemoteNode) {
         Some(current) => current.id() != link.id(),
         None => was_good && !links.table().linked_to(node).is_empty(),
     };
-    // Cannot fail: `links` holds the sender.
+    // The wait cannot fail, because `links` holds the sender.
     let _ = links.subscribe().wait_for(has_other_path).await;
 }

@@ -1,4 +1,4 @@
-//! The goodbye over peer links, for networks that lose the one in gossip packets.
+//! A node's announcement over its peer links that it has left, for networks that lose the one in gossip packets.
 //!
 //! ```text
 //! POST /piko/v1/node/goodbye?NODE&EPOCH
@@ -17,7 +17,7 @@ use crate::cluster::Table;
 use crate::route::Links;
 
 const PATH: &str = "/goodbye";
-/// Longer than a round trip on a healthy link.
+/// How long to wait for the responses. It is longer than a round trip on a healthy link.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reports to every node within reach that this one has left.

@@ -1,5 +1,5 @@
-//! Additional lanes for a busy link, one per worker, so that relaying a request wakes no other thread, and bulk lanes
-//! for a congested one. The remote node treats each lane as an ordinary link.
+//! The additional lanes of links. A busy link gets one per worker, so that relaying a request wakes no other thread,
+//! and a congested link gets bulk lanes. The remote node treats each lane as an ordinary link.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -27,8 +27,17 @@ pub(super) struct Lanes {
     connector: Arc<Connector>,
     workers: Arc<Workers>,
     open: TaskTracker,
-    /// Closes all lanes immediately.
+    /// Canceling this token closes all lanes immediately.
     abort: CancellationToken,
+}
+
+/// What a new lane is for.
+#[derive(Clone, Copy)]
+enum Purpose {
+    /// The requests of the worker with this index.
+    Worker(usize),
+    /// Large transfers.
+    Bulk,
 }
 
 impl Lanes {
@@ -52,18 +61,17 @@ impl Lanes {
     pub(super) async fn keep(self: &Arc<Self>, node: &Arc<RemoteNode>, target: &Arc<Target>) -> Infallible {
         loop {
             if let Ok(wanted) = timeout(CHECK_INTERVAL, target.bulk.wanted()).await {
-                join_all(
-                    (target.bulk.count()..wanted)
-                        .map(|_| self.clone().open(node.clone(), target.clone(), None)),
-                )
-                .await;
+                let missing = target.bulk.count()..wanted;
+                join_all(missing.map(|_| self.clone().open(node.clone(), target.clone(), Purpose::Bulk)))
+                    .await;
             }
+
             if target.inflight() <= BUSY {
                 continue;
             }
             for (worker, runtime) in self.workers.all().enumerate().take(MAX_LANES) {
                 if !target.has_lane(worker) {
-                    let opening = self.clone().open(node.clone(), target.clone(), Some(worker));
+                    let opening = self.clone().open(node.clone(), target.clone(), Purpose::Worker(worker));
                     // `open` logs its own failures.
                     let _ = AbortOnDropHandle::new(runtime.spawn(opening)).await;
                 }
@@ -71,20 +79,19 @@ impl Lanes {
         }
     }
 
-    /// Dials a lane for `worker`, or else a bulk lane. The current thread then serves it.
-    async fn open(self: Arc<Self>, node: Arc<RemoteNode>, target: Arc<Target>, worker: Option<usize>) {
+    /// Dials a lane, which the current thread then serves.
+    async fn open(self: Arc<Self>, node: Arc<RemoteNode>, target: Arc<Target>, purpose: Purpose) {
         let connection = match self.connector.connect(&node, target.byte_counters()).await {
             Ok(connection) => connection,
             Err(error) => return debug!(node.id = %node.id, %error, "failed to open a lane to a peer"),
         };
         let Connection { opener, driver, control } = connection;
-        let lane = match worker {
-            Some(worker) => target.add_lane(worker, opener),
-            None => target.add_bulk_lane(opener),
+        let lane = match purpose {
+            Purpose::Worker(worker) => target.add_lane(worker, opener),
+            Purpose::Bulk => target.add_bulk_lane(opener),
         };
-        let Some(lane) = lane else {
-            return;
-        };
+        let Some(lane) = lane else { return };
+
         let abort = self.abort.clone();
         let serving = async move { lane::serve(lane, driver, control, &abort).await };
         self.open.spawn_on(serving, &Handle::current());

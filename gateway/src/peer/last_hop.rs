@@ -22,12 +22,13 @@ pub(crate) struct LastHop {
     pub(crate) policies: Arc<PolicySet>,
     pub(crate) trusted_proxies: TrustedProxies,
     pub(crate) remote_claims: Arc<RemoteClaims>,
-    /// `proxy.timeout`.
+    /// The value of `proxy.timeout`.
     pub(crate) timeout: HumanDuration,
 }
 
 impl LastHop {
-    /// When a request counts against its upstream's health, if that is before the first hop gives up on it.
+    /// Returns the time after which a request counts against its upstream's health, if that is before the first hop
+    /// gives up on it.
     pub(super) fn overdue_after(&self, route: &RouteId, headers: &HeaderMap) -> Option<Duration> {
         let of_endpoint = self.policies.policy(&route.endpoint).timeout();
         let overdue = ResponseTimeouts::new(self.timeout, of_endpoint, route.protocol).overdue_before_limit();
@@ -47,15 +48,20 @@ pub(super) async fn admit(
     respond: &mut SendResponse<Bytes>,
 ) -> Option<Vec<(HeaderName, HeaderValue)>> {
     let as_sent = AsSent::read(head).unwrap_or_else(|| {
+        // A node of an earlier release does not describe the client, so the forwarding headers are used instead.
         let client = client_chain::relayed_client(&head.headers, &last_hop.trusted_proxies);
-        AsSent::new(client, forwarded::is_forwarded_secure(&head.headers) == Some(true), Some(head))
+        let is_secure = forwarded::is_forwarded_secure(&head.headers) == Some(true);
+        AsSent::new(client, is_secure, Some(head))
     });
     let host = head.uri.authority().map_or("", |authority| authority.as_str());
     let decision = guard.check(&last_hop.policies, &as_sent, host, protocol).await;
+
     let mut state = PolicyState::default();
-    let Err(stop) = decision.apply(&mut head.headers, &mut state) else { return Some(state.into_cookies()) };
-    deny(stop, state, head, respond);
-    None
+    if let Err(stop) = decision.apply(&mut head.headers, &mut state) {
+        deny(stop, state, head, respond);
+        return None;
+    }
+    Some(state.into_cookies())
 }
 
 /// Sends the response to a request that the listener does not get.
@@ -73,6 +79,7 @@ pub(super) fn deny(stop: Stop, state: PolicyState, head: &request::Parts, respon
             response
         }
     };
+
     if let Some(Distrust::UnvouchedProxy(proxy)) = state.distrust() {
         response.headers_mut().insert(headers::UNVOUCHED_PROXY, address_value(proxy));
     }
@@ -80,6 +87,7 @@ pub(super) fn deny(stop: Stop, state: PolicyState, head: &request::Parts, respon
         response.headers_mut().append(name, value);
         response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     }
+
     let body = std::mem::take(response.body_mut());
     response.headers_mut().insert(header::CONTENT_LENGTH, body.len().into());
     let is_bodiless = body.is_empty() || head.method == http::Method::HEAD;

@@ -3,6 +3,13 @@
 //! A node keeps one link to every active node. A link is the same h2 session as a tunnel, dialed to the peer port, and
 //! encrypted and authenticated with the cluster secret. A request that crosses it is not routed again, except on an
 //! explicit detour, or once if its agent has just left and its body cannot be replayed.
+//!
+//! - Outbound, `dial` keeps the links, which `connect` opens and `lanes` adds connections to.
+//! - Inbound, start with `serve`, which accepts links and sorts their streams. `relay` runs the retry loop for a
+//!   client's request, `last_hop` applies the listener's policy, `attempt` waits for the response, and `pump` copies
+//!   the bodies.
+//! - [`query`] carries the nodes' own requests: [`sync`], [`roster`], [`readiness`], [`refresh`] and [`goodbye`]. Where
+//!   a link is broken, they take a [`detour`].
 
 mod attempt;
 mod connect;

@@ -47,7 +47,9 @@ pub(super) async fn pump(
     sender: RequestSender,
     attempt: &RelayAttempt<'_>,
 ) -> Result<(), Stop> {
-    body.take_if(|body| body.is_end_stream());
+    if body.as_ref().is_some_and(Receiver::is_end_stream) {
+        *body = None;
+    }
     let connect = parts.method == Method::CONNECT;
     let is_flow =
         connect && parts.headers.get(headers::UPGRADE).is_some_and(|framing| framing == headers::UDP_FRAMING);
@@ -62,11 +64,15 @@ pub(super) async fn pump(
     {
         body.extend_timeout();
     }
+
     let length = piko_wire::framing::content_length(&parts.headers).ok().flatten().unwrap_or_default();
     let sent = attempt.transport.send_request(sender, Request::from_parts(parts, ()), body.is_none());
     let (response, mut upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
-    let transfer =
-        reports_progress.then(|| upload.transfer()).flatten().inspect(|transfer| transfer.set_length(length));
+    let transfer = if reports_progress { upload.transfer() } else { None };
+    if let Some(transfer) = &transfer {
+        transfer.set_length(length);
+    }
+
     let responded = Notify::new();
     let up = async {
         // A retry needs the data unread.
@@ -80,6 +86,7 @@ pub(super) async fn pump(
     };
     let down = send_down(response, transfer, respond, windows, connect, attempt, &responded);
     tokio::pin!(up, down);
+    // The box is allocated only when this is polled, which is only for a UDP flow.
     let stranded =
         async { Box::pin(attempt.transport.strands_flow(|| attempt.router.can_serve(attempt.route))).await };
     tokio::select! {
@@ -119,7 +126,9 @@ async fn send_up(body: Receiver, upload: Sender, attempt: &RelayAttempt<'_>) -> 
     }
 }
 
-/// Copies the response: informational heads as they arrive, then the final head, the body and trailers.
+/// Copies the response: informational heads as they arrive, then the final head, the body and trailers. `upload` is set
+/// if the upload's progress is reported, and `connect` if the method is CONNECT. `responded` is notified once the final
+/// head has arrived.
 async fn send_down(
     mut pending: PendingResponse,
     upload: Option<Arc<Transfer>>,
@@ -141,38 +150,30 @@ async fn send_down(
                 return Err(Reason::CANCEL.into());
             }
         };
-        match head {
-            // Progress that the last node of a detour reports.
-            ResponseHead::Informational(head)
-                if upload.is_some() && attempt.upstream.target().kind().reports_progress(&head) =>
-            {
-                respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
-            }
-            ResponseHead::Informational(head) if head.status() == StatusCode::CONTINUE => {}
-            // Drop informational responses over the limit and keep waiting.
-            ResponseHead::Informational(_) if informational == MAX_INFORMATIONAL => {}
-            ResponseHead::Informational(head) => {
-                informational += 1;
-                respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
-            }
+        let head = match head {
+            ResponseHead::Informational(head) => head,
             ResponseHead::Final(response) => break response,
+        };
+        // The last node of a detour reports the upload's progress, which does not count toward the limit.
+        let is_progress = upload.is_some() && attempt.upstream.target().kind().reports_progress(&head);
+        if !is_progress {
+            // A service's 100 is dropped, and so are informational responses over the limit.
+            if head.status() == StatusCode::CONTINUE || informational == MAX_INFORMATIONAL {
+                continue;
+            }
+            informational += 1;
         }
+        respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
     };
     // After the head, a silent service is no reason to suspect the tunnel.
     drop(pending);
     responded.notify_one();
+
     let (mut parts, body) = response.into_parts();
-    attempt.name_agent(&mut parts.headers);
-    for (name, value) in &attempt.response_headers {
-        parts.headers.append(name, value.clone());
-        // A shared cache must not hand one user's session to another.
-        parts.headers.insert(http::header::CACHE_CONTROL, http::HeaderValue::from_static("no-store"));
-    }
+    attempt.add_response_headers(&mut parts.headers);
     let end = body.is_end_stream();
-    let byte_stream = match connect {
-        true => parts.status.is_success(),
-        false => parts.headers.contains_key(headers::UPGRADED),
-    };
+    let byte_stream =
+        if connect { parts.status.is_success() } else { parts.headers.contains_key(headers::UPGRADED) };
     let remainder = if byte_stream { Remainder::RestOfUpload } else { Remainder::Nothing };
     if byte_stream || grpc::may_stay_open(&parts.headers) {
         attempt.upstream.release();
@@ -181,6 +182,7 @@ async fn send_down(
         body.extend_timeout();
     }
     let stalled = body.stalled();
+
     headers::keep_unindexed(&mut parts.headers);
     if !end {
         windows.allow_move(&mut parts.headers);
@@ -190,6 +192,7 @@ async fn send_down(
     if end {
         return Ok(remainder);
     }
+
     tokio::select! {
         sent = Sender::new(download, windows.clone()).body(RecvBody::new(body, None)) => match sent {
             Ok(()) => Ok(remainder),
@@ -202,8 +205,8 @@ async fn send_down(
     }
 }
 
-/// Waits for a reset. Meanwhile it sends a 100 now and then while the upload moves, since the other node's timeout
-/// would start as soon as this node has buffered the rest.
+/// Waits for a reset. Meanwhile it sends a 100 every [`PROGRESS_INTERVAL`] while the upload moves, since the other
+/// node's timeout would otherwise start as soon as this node has buffered the rest.
 async fn until_reset(
     respond: &mut SendResponse<Bytes>,
     upload: Option<&Transfer>,
@@ -211,8 +214,12 @@ async fn until_reset(
     let Some(upload) = upload else { return poll_fn(|cx| respond.poll_reset(cx)).await };
     let mut idle = Box::pin(upload.idle(PROGRESS_INTERVAL));
     loop {
-        let interval =
-            async { tokio::join!(timeout(PROGRESS_INTERVAL, &mut idle), sleep(PROGRESS_INTERVAL)).0.is_ok() };
+        // This takes a whole interval, even if the upload is found idle sooner.
+        let interval = async {
+            let (became_idle, ()) =
+                tokio::join!(timeout(PROGRESS_INTERVAL, &mut idle), sleep(PROGRESS_INTERVAL));
+            became_idle.is_ok()
+        };
         let is_idle = tokio::select! {
             reset = poll_fn(|cx| respond.poll_reset(cx)) => return reset,
             is_idle = Box::pin(interval) => is_idle,

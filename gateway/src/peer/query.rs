@@ -34,13 +34,13 @@ const LINK_WAIT: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// The path prefix of queries. Client traffic may use any path, but always carries the listener header.
 pub(crate) const PREFIX: &str = "/piko/v1/node";
-/// This stream is no query: it carries the connection of a resumed tunnel.
+/// The path of a stream that is not a query, but carries the connection of a resumed tunnel.
 pub(crate) const RESUME_PATH: &str = "/resume";
-/// The node's time. The admin port does not serve it, nor do nodes up to 0.5.0.
+/// The path of the query for a node's time. The admin port does not serve it, nor do nodes up to 0.5.0.
 pub(crate) const CLOCK_PATH: &str = "/clock";
 const PING_PATH: &str = "/health";
 pub(super) const DETOUR_PREFIX: &str = "/through/";
-/// Third nodes that one query tries.
+/// The maximum number of third nodes that one query tries.
 const MAX_DETOURS: usize = 3;
 
 /// Why a query failed.
@@ -66,7 +66,7 @@ pub(crate) enum QueryError {
     Malformed,
 }
 
-/// Handles another node's query, given its method, path and query string.
+/// A function that handles another node's query, given its method, path and query string.
 pub(crate) type QueryHandler =
     Arc<dyn Fn(Method, String, Option<String>) -> BoxFuture<'static, FullResponse> + Send + Sync>;
 type FullResponse = Response<Full<Bytes>>;
@@ -78,7 +78,7 @@ pub(crate) struct QueryResponse {
     pub(crate) body: Bytes,
 }
 
-/// Queries one of a node's admin routes.
+/// Queries one of a node's admin routes. If no path to the node exists, it waits up to [`LINK_WAIT`] for a link.
 pub(crate) async fn query(
     links: &Links,
     node: &NodeId,
@@ -93,10 +93,8 @@ pub(crate) async fn query(
             result => return result,
         }
     }
-    let target = match timeout(LINK_WAIT, wait_for_link(links, node)).await {
-        Ok(target) => target,
-        Err(_) => return Err(QueryError::NoLink),
-    };
+
+    let target = timeout(LINK_WAIT, wait_for_link(links, node)).await.map_err(|_| QueryError::NoLink)?;
     query_over(&target, method, path).await
 }
 
@@ -110,6 +108,7 @@ pub(super) async fn query_best_path(
     if let Some(link) = links.good(node) {
         return query_over(&link, method, path).await;
     }
+
     let mut detours: Vec<_> =
         links.table().linked_to(node).iter().filter_map(|via| links.good(via)).collect();
     detours.shuffle(&mut rand::rng());
@@ -123,7 +122,9 @@ pub(super) async fn query_best_path(
             return Err(QueryError::Failed("no response through another node".to_owned()));
         }
     }
-    query_over(&*links.target(node).ok_or(QueryError::NoLink)?, method, path).await
+
+    let suspect_link = links.target(node).ok_or(QueryError::NoLink)?;
+    query_over(&suspect_link, method, path).await
 }
 
 /// Queries the node at the remote end of a link.
@@ -151,6 +152,7 @@ pub(crate) async fn query_agent(agent: &Target, path: &str) -> Result<QueryRespo
     exchange(&lane.transport, sender, &Method::GET, &format!("{INSPECT_PATH}{path}")).await
 }
 
+/// Sends a query and buffers its response, within [`QUERY_TIMEOUT`].
 async fn exchange(
     transport: &Transport,
     sender: Result<RequestSender, StreamError>,
@@ -217,7 +219,7 @@ fn failed(error: impl std::fmt::Display) -> QueryError {
     QueryError::Failed(error.to_string())
 }
 
-/// The path after the query prefix, or `None` if the stream is not a query.
+/// Returns the path after the query prefix, or `None` if the stream is not a query.
 pub(crate) fn query_path<B>(request: &Request<B>) -> Option<&str> {
     if request.headers().contains_key(headers::LISTENER) {
         return None;
@@ -232,6 +234,7 @@ pub(crate) async fn serve_query(incoming: Incoming, query_handler: &QueryHandler
     let method = request.method().clone();
     let path = path.to_owned();
     let query = request.uri().query().map(str::to_owned);
+
     let serve = async {
         // A ping that waited would make a busy node look unresponsive.
         let is_ping = method == Method::HEAD && path == PING_PATH;

@@ -1,4 +1,4 @@
-//! Whether another node can take over this one's clients and agents.
+//! The check whether another node can take over this one's clients and agents.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use tokio::time::timeout;
 use super::query::query;
 use crate::route::Links;
 
-/// Longer than a query waits for a link, which a node that is shutting down no longer accepts.
+/// The timeout for a node's response. It is longer than a query waits for a link, which a node that is shutting down no
+/// longer accepts.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The number of other nodes that are ready.
+/// Returns the number of other nodes that are ready.
 pub(crate) async fn count_ready(links: &Links) -> usize {
     let nodes = links.table().active_remotes();
     let all = join_all(nodes.iter().map(|node| timeout(TIMEOUT, is_ready(links, &node.id)))).await;
@@ -26,8 +27,8 @@ async fn is_ready(links: &Links, node: &NodeId) -> bool {
     query(links, node, &Method::GET, "/ready").await.is_ok_and(|response| response.status.is_success())
 }
 
-/// Whether another node is ready, or `None` if a response is overdue. Each one is queried, because a node that is
-/// starting, drained or shutting down is an active member too.
+/// Returns whether another node is ready, or `None` if none has said so and a response is overdue. Each node is
+/// queried, because one that is starting, drained or shutting down is an active member too.
 pub(crate) async fn any_ready(links: &Links) -> Option<bool> {
     let nodes = links.table().active_remotes();
     let pending: FuturesUnordered<_> = nodes.iter().map(|node| is_ready(links, &node.id)).collect();

@@ -17,12 +17,13 @@ use crate::route::Links;
 
 const PATH: &str = "/login/refresh";
 
-/// Assigns sessions to the active nodes by rendezvous hashing. Until it is connected, this node owns all of them.
+/// The assignment of sessions to the active nodes, by rendezvous hashing. This node owns all sessions until
+/// [`SessionOwners::connect`] is called.
 #[derive(Default)]
 pub(crate) struct SessionOwners(OnceLock<(Weak<Table>, Weak<Links>)>);
 
 impl SessionOwners {
-    /// Policies are compiled before the cluster starts.
+    /// Supplies the cluster. This is a separate step because policies are compiled before the cluster starts.
     pub(crate) fn connect(&self, table: &Arc<Table>, links: &Arc<Links>) {
         self.0.get_or_init(|| (Arc::downgrade(table), Arc::downgrade(links)));
     }
@@ -34,12 +35,16 @@ impl RefreshOwners for SessionOwners {
             let (table, links) = self.0.get()?;
             let table = table.upgrade()?;
             let links = links.upgrade()?;
+
             let weight = |node: &NodeId| rendezvous::weight(node, key);
-            let remote = table.active_remotes().into_iter().max_by_key(|node| weight(&node.id));
-            let owner = remote.filter(|node| weight(&node.id) > weight(&table.local_id()))?;
+            let owner = table.active_remotes().into_iter().max_by_key(|node| weight(&node.id))?;
+            if weight(&owner.id) <= weight(&table.local_id()) {
+                return None;
+            }
+
             let response =
                 query(&links, &owner.id, &Method::POST, &format!("{PATH}?{session}")).await.ok()?;
-            response.status.is_success().then_some(response.body)
+            if response.status.is_success() { Some(response.body) } else { None }
         })
     }
 }
@@ -55,5 +60,6 @@ pub(crate) fn respond(
         return None;
     }
     let session = query?;
-    policies.logins()?.refresh_for_peer(session).map(|body| Response::new(body.into()))
+    let body = policies.logins()?.refresh_for_peer(session)?;
+    Some(Response::new(body.into()))
 }

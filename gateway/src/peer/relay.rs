@@ -1,4 +1,5 @@
-//! Relay of another node's stream to a local agent, or to a third node on a detour. [`super::pump`] moves the bytes.
+//! The relay of another node's stream to a local agent, or to a third node on a detour. [`super::pump`] moves the
+//! bytes.
 //!
 //! A bodiless request is retried at another local agent if no service got it, or if it is idempotent and the tunnel was
 //! lost before the response. A stream that no agent started on is refused, so the other node may retry it whatever its
@@ -33,7 +34,8 @@ use crate::route::transport::{RequestSender, StreamError, Transport};
 use crate::route::{Criteria, InFlight, RemoteRetry, Router, fits_retry_buffer};
 use piko_policy::{AsSent, Failure, ListenerGuard, PolicyState};
 
-/// In [`headers::FINAL_ATTEMPT`]: a node without an upstream has passed the request on, which happens at most once.
+/// The value of [`headers::FINAL_ATTEMPT`] by which a node without an upstream marks a request that it passes on. A
+/// request is passed on at most once.
 const PASSED_ON: &str = "2";
 
 /// A relayed stream in the retry loop.
@@ -43,32 +45,40 @@ struct Relay<'a> {
     route: &'a RouteId,
     respond: &'a mut SendResponse<Bytes>,
     windows: &'a Arc<Windows>,
-    /// `None` once the request cannot be replayed.
+    /// The request head, or `None` once the request cannot be replayed.
     head: Option<request::Parts>,
     body: Option<Receiver>,
+    /// The request is idempotent and has no body.
     repeatable: bool,
     key: Option<Key>,
     destination: Option<Box<DestinationAddr>>,
     remote_retry: RemoteRetry,
     attempts: Attempts,
+    /// The tenants' generation when the stream arrived.
     generation: u64,
 }
 
+/// How a stream ends after a failure.
+enum Ending {
+    /// The other node's stream must be reset with this code.
+    Reset(Reason),
+    /// The stream has already ended, or is reset when it is dropped.
+    Done,
+}
+
+/// Serves one stream that another node has relayed, and resets it if no agent responds.
 pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHop) {
     let Incoming { request, mut respond } = incoming;
-    let protocol = if request.method() == Method::CONNECT { Protocol::Tcp } else { Protocol::Http };
     let (mut head, body) = request.into_parts();
     let Some(endpoint) = EndpointKey::of_stream(&head.headers) else {
         return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
-    let Some(hop) = hop(&mut head.headers) else {
+    let Some(hop) = take_hop(&mut head.headers) else {
         return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
-    let route = &match (protocol, head.headers.get(headers::UPGRADE)) {
-        (Protocol::Tcp, Some(framing)) if framing == headers::UDP_FRAMING => router.flow_route(&endpoint),
-        _ => endpoint.by(protocol).into(),
-    };
+    let route = &route_of(router, &endpoint, &head);
     let windows = &body.windows().clone();
+
     if let Some((node, Hop::Last)) = hop.next() {
         if let Err(reason) =
             detour(router, &node, route, (head, &mut Some(body)), &mut respond, windows).await
@@ -78,13 +88,13 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         }
         return;
     }
+
     let Ok(destination) = DestinationAddr::take_relayed(&mut head.headers) else {
         return respond.send_reset(Reason::PROTOCOL_ERROR);
     };
-    // The agent has no use for the affinity key. Nodes of earlier releases send only the NTLM connection.
+    // The agent has no use for the affinity key.
     let affinity = take_all(&mut head.headers, headers::AFFINITY);
-    let key = affinity.first().and_then(Key::read);
-    let key = key.or_else(|| head.headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())));
+    let key = affinity_key(&affinity, &head.headers);
     let bodiless = body.is_end_stream() || wants_byte_stream(&head);
     let may_pass_on = !bodiless
         && destination.is_none()
@@ -105,12 +115,15 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
         attempts: Attempts::with_preference(AgentPreference::read(&affinity, &last_hop.remote_claims)),
         generation: router.owners.generation(),
     };
-    let Err(Some(mut reason)) = dispatch(&mut relay).await else { return };
-    // The agent has just moved to another node, and the sender no longer has the body for a retry.
+    let Err(Ending::Reset(mut reason)) = dispatch(&mut relay).await else { return };
+
+    // If the agent has just moved to another node, the request follows it, because the sender no longer has the body
+    // for a retry.
     if may_pass_on
         && relay.attempts.count == 0
         && !router.owners.has_changed(&endpoint, relay.generation)
-        && let Some((node, mut head)) = router.moved_to(route, relay.attempts.claim()).zip(relay.head.take())
+        && let Some(node) = router.moved_to(route, relay.attempts.claim())
+        && let Some(mut head) = relay.head.take()
     {
         head.headers.insert(headers::FINAL_ATTEMPT, HeaderValue::from_static(PASSED_ON));
         head.headers.extend(affinity.into_iter().map(|value| (headers::AFFINITY, value)));
@@ -123,8 +136,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
 }
 
 impl Dispatch for Relay<'_> {
-    /// The code to reset the stream with, or `None` if it has already ended.
-    type Error = Option<Reason>;
+    type Error = Ending;
 
     const MAX_ATTEMPTS: usize = MAX_ATTEMPTS;
 
@@ -140,7 +152,7 @@ impl Dispatch for Relay<'_> {
         }
     }
 
-    async fn select(&mut self) -> Result<InFlight, Option<Reason>> {
+    async fn select(&mut self) -> Result<InFlight, Ending> {
         let criteria = Criteria {
             excluded: &self.attempts.excluded,
             repeatable: self.repeatable,
@@ -151,9 +163,9 @@ impl Dispatch for Relay<'_> {
         let selected = tokio::select! {
             selected = self.router.select_local(self.route, criteria, self.remote_retry) => selected,
             // The client disconnected, or the other node retries elsewhere.
-            _ = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(None),
+            _ = poll_fn(|cx| self.respond.poll_reset(cx)) => return Err(Ending::Done),
         };
-        selected.ok_or_else(|| Some(self.refusal()))
+        selected.ok_or_else(|| Ending::Reset(self.refusal()))
     }
 
     async fn attempt(
@@ -161,11 +173,10 @@ impl Dispatch for Relay<'_> {
         upstream: InFlight,
         transport: Transport,
         sender: Result<RequestSender, StreamError>,
-    ) -> Result<(), Failed<Option<Reason>>> {
-        let Some((sender, mut head)) = sender.ok().and_then(|sender| Some((sender, self.head.take()?)))
-        else {
-            return Err(Failed { point: FailurePoint::NothingSent, error: Some(self.refusal()) });
-        };
+    ) -> Result<(), Failed<Ending>> {
+        let Ok(sender) = sender else { return Err(self.nothing_sent()) };
+        let Some(mut head) = self.head.take() else { return Err(self.nothing_sent()) };
+
         let Relay { router, route, repeatable, .. } = *self;
         let attempts = &self.attempts;
         let bodiless = self.body.as_ref().is_none_or(Receiver::is_end_stream);
@@ -182,9 +193,7 @@ impl Dispatch for Relay<'_> {
             transport,
             destination,
             bodiless: bodiless || holds_data,
-            may_retry: head.method == Method::CONNECT
-                || head.method.is_idempotent()
-                    && (bodiless || wants_byte_stream(&head) || fits_retry_buffer(&head.headers)),
+            may_retry: sender_may_retry(&head, bodiless),
             repeatable,
             probe_timeout: None,
             overdue_after: self.last_hop.overdue_after(route, &head.headers),
@@ -197,7 +206,8 @@ impl Dispatch for Relay<'_> {
         {
             attempt.probe_timeout = Some(limit);
         }
-        let copy = attempt.can_retry_locally().then(|| head.clone());
+        let copy = if attempt.can_retry_locally() { Some(head.clone()) } else { None };
+
         if let Some(guard) = attempt.upstream.policy() {
             let admit = last_hop::admit(guard, self.last_hop, (&mut head, route.protocol), self.respond);
             let Some(response_headers) = Box::pin(admit).await else { return Ok(()) };
@@ -211,7 +221,10 @@ impl Dispatch for Relay<'_> {
         if let Err(failure) = ListenerGuard::address_stream(guard, destination, &mut head.headers) {
             if copy.is_some() {
                 self.head = copy;
-                return Err(Failed { point: FailurePoint::NothingSent, error: Some(Reason::REFUSED_STREAM) });
+                return Err(Failed {
+                    point: FailurePoint::NothingSent,
+                    error: Ending::Reset(Reason::REFUSED_STREAM),
+                });
             }
             last_hop::deny(failure.into(), PolicyState::default(), &head, self.respond);
             return Ok(());
@@ -219,6 +232,7 @@ impl Dispatch for Relay<'_> {
         if self.last_hop.policies.has_logins() {
             piko_login::strip_cookies(&mut head.headers);
         }
+
         let Err(stop) = pump((head, &mut self.body), self.respond, self.windows, sender, &attempt).await
         else {
             return Ok(());
@@ -226,24 +240,35 @@ impl Dispatch for Relay<'_> {
         if copy.is_some() && attempt.can_retry_locally() {
             self.head = copy;
         }
-        // Refusing would make the other node exclude this one, although it has a new tunnel or listener by now.
-        let is_replaced = self.head.is_none() && attempt.transport.line().is_suspended();
-        let (point, error) = match stop {
-            Stop::Elsewhere if is_replaced => (FailurePoint::TunnelLost, Some(tunnel_lost_reason())),
-            Stop::Reset(Reason::REFUSED_STREAM) if attempt.may_retry && attempts.has_new_listener() => {
-                (FailurePoint::Refused, Some(tunnel_lost_reason()))
-            }
-            Stop::Elsewhere => (FailurePoint::NotReached, Some(Reason::REFUSED_STREAM)),
-            Stop::Reset(reason) if reason == tunnel_lost_reason() => (FailurePoint::TunnelLost, Some(reason)),
-            Stop::Reset(reason) => (FailurePoint::Reset, Some(reason)),
-            Stop::Truncated => (FailurePoint::ResponseStarted, None),
-        };
-        Err(Failed { point, error })
+        Err(self.classify(stop, &attempt))
     }
 }
 
 impl Relay<'_> {
-    /// The reset code for a stream that no local agent can take.
+    /// Returns how far a stopped attempt got, and how the stream ends unless a retry follows.
+    fn classify(&self, stop: Stop, attempt: &RelayAttempt<'_>) -> Failed<Ending> {
+        // The first two cases report a lost tunnel. A refusal would make the other node exclude this one, although it
+        // has a new tunnel or listener by now.
+        let is_replaced = self.head.is_none() && attempt.transport.line().is_suspended();
+        let (point, reason) = match stop {
+            Stop::Elsewhere if is_replaced => (FailurePoint::TunnelLost, tunnel_lost_reason()),
+            Stop::Reset(Reason::REFUSED_STREAM) if attempt.may_retry && self.attempts.has_new_listener() => {
+                (FailurePoint::Refused, tunnel_lost_reason())
+            }
+            Stop::Elsewhere => (FailurePoint::NotReached, Reason::REFUSED_STREAM),
+            Stop::Reset(reason) if reason == tunnel_lost_reason() => (FailurePoint::TunnelLost, reason),
+            Stop::Reset(reason) => (FailurePoint::Reset, reason),
+            Stop::Truncated => return Failed { point: FailurePoint::ResponseStarted, error: Ending::Done },
+        };
+        Failed { point, error: Ending::Reset(reason) }
+    }
+
+    /// Returns the failure of an attempt that could not open a stream.
+    fn nothing_sent(&self) -> Failed<Ending> {
+        Failed { point: FailurePoint::NothingSent, error: Ending::Reset(self.refusal()) }
+    }
+
+    /// Returns the reset code for a stream that no local agent can take.
     fn refusal(&self) -> Reason {
         let (failure, _) = self.router.no_upstream_reason(self.route, &self.attempts);
         let endpoint = &self.route.endpoint;
@@ -265,6 +290,32 @@ pub(super) fn start_span(request: &mut Request<Receiver>, traces: &Traces) -> Op
     Some(span)
 }
 
+/// Returns the route of a stream: an HTTP request, or a CONNECT that carries a TCP connection or a UDP flow.
+fn route_of(router: &Router, endpoint: &EndpointKey, head: &request::Parts) -> RouteId {
+    if head.method != Method::CONNECT {
+        return endpoint.by(Protocol::Http).into();
+    }
+    match head.headers.get(headers::UPGRADE) {
+        Some(framing) if framing == headers::UDP_FRAMING => router.flow_route(endpoint),
+        _ => endpoint.by(Protocol::Tcp).into(),
+    }
+}
+
+/// Returns the key in the values of [`headers::AFFINITY`]. Nodes of earlier releases send only the name of an NTLM
+/// connection, so that is the fallback.
+fn affinity_key(affinity: &[HeaderValue], headers: &HeaderMap) -> Option<Key> {
+    let key = affinity.first().and_then(Key::read);
+    key.or_else(|| headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())))
+}
+
+/// Returns whether the sending node could retry the request after the loss of a tunnel.
+fn sender_may_retry(head: &request::Parts, bodiless: bool) -> bool {
+    if head.method == Method::CONNECT {
+        return true;
+    }
+    head.method.is_idempotent() && (bodiless || wants_byte_stream(head) || fits_retry_buffer(&head.headers))
+}
+
 /// Removes a header, and returns its values.
 fn take_all(headers: &mut HeaderMap, name: HeaderName) -> Vec<HeaderValue> {
     let values = Vec::from_iter(headers.get_all(&name).iter().cloned());
@@ -276,7 +327,7 @@ fn take_all(headers: &mut HeaderMap, name: HeaderName) -> Vec<HeaderValue> {
 
 /// Parses and removes the detour header, so that the next node either serves the stream locally or refuses it. Returns
 /// `None` if the header is invalid.
-fn hop(headers: &mut HeaderMap) -> Option<Hop> {
+fn take_hop(headers: &mut HeaderMap) -> Option<Hop> {
     match headers.remove(headers::THROUGH) {
         None => Some(Hop::Last),
         Some(node) => Some(Hop::Through(node.to_str().ok()?.parse().ok()?)),
@@ -295,14 +346,14 @@ async fn detour(
     let upstream = router.link(node, &route.endpoint.tenant).ok_or(Reason::REFUSED_STREAM)?;
     let (lane, sender) = upstream.target().open().await;
     let sender = sender.map_err(|_| Reason::REFUSED_STREAM)?;
+
     let attempts = &Attempts::default();
-    let transport = lane.transport;
     let attempt = RelayAttempt {
         router,
         route,
         attempts,
         upstream,
-        transport,
+        transport: lane.transport,
         destination: None,
         bodiless: false,
         repeatable: false,

@@ -3,7 +3,8 @@
 use piko_wire::NodeId;
 use sha2::{Digest as _, Sha256};
 
-/// The node with the highest weight owns the key. All versions in a cluster must compute the same one.
+/// Returns a node's weight for a key. The node with the highest weight owns the key, so all versions in a cluster must
+/// compute the same weights.
 pub(crate) fn weight(node: &NodeId, key: &str) -> [u8; 32] {
     Sha256::digest(format!("{node} {key}")).into()
 }

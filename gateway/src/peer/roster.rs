@@ -25,7 +25,7 @@ pub(super) const PATH: &str = "/roster";
 const ROUTE: &str = "route=";
 const CLAIM: &str = "claim=";
 
-/// Queries nodes over these links.
+/// Returns the function by which the router queries rosters over these links.
 pub(crate) fn fetcher(links: Arc<Links>) -> FetchRoster {
     Box::new(move |node, RosterQuery { route, claim }| {
         let links = links.clone();
@@ -40,7 +40,8 @@ pub(crate) fn fetcher(links: Arc<Links>) -> FetchRoster {
     })
 }
 
-/// Responds without a permit for queries, since a client's request is waiting.
+/// Responds to another node's roster query. Unlike other queries it takes no permit, since a client's request is
+/// waiting.
 pub(super) async fn serve(incoming: Incoming, router: &Router) {
     let mut response = Response::new(Full::<Bytes>::default());
     match incoming.request.uri().query().and_then(parse) {
@@ -49,7 +50,9 @@ pub(super) async fn serve(incoming: Incoming, router: &Router) {
         }
         None => *response.status_mut() = StatusCode::BAD_REQUEST,
     }
-    if !matches!(timeout(QUERY_TIMEOUT, send_response(incoming.respond, response)).await, Ok(Ok(()))) {
+
+    let sent = timeout(QUERY_TIMEOUT, send_response(incoming.respond, response)).await;
+    if !matches!(sent, Ok(Ok(()))) {
         debug!("failed to send a roster to a peer");
     }
 }

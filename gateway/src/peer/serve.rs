@@ -32,9 +32,10 @@ use crate::cluster::trust::LinkAuth;
 use crate::route::Router;
 use crate::runtime::workers::Workers;
 
-/// Maximum concurrent queries across all peers. Each may buffer a response of several MiB.
+/// The maximum number of concurrent queries across all peers. Each may buffer a response of several MiB.
 const MAX_QUERIES: usize = 16;
-/// Nodes send data immediately. Until a connection is authenticated, a full port may also evict it.
+/// The timeout for a connection's first byte, which nodes send immediately. Until a connection is authenticated, a full
+/// port may also evict it.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a draining link is checked for a dead peer.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -43,7 +44,7 @@ const MAX_SILENT_POLLS: u32 = 6;
 /// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Takes over a stream that carries a resumed tunnel.
+/// A function that takes over a stream that carries a resumed tunnel.
 type ResumeHandler = Arc<dyn Fn(Incoming) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A running peer port. Everything it started ends with [`PeerPort::stop`].
@@ -53,6 +54,7 @@ pub(crate) struct PeerPort {
     shared: Shared,
 }
 
+/// The state that all inbound links share.
 #[derive(Clone)]
 struct Shared {
     router: Arc<Router>,
@@ -60,17 +62,19 @@ struct Shared {
     traces: Traces,
     query_handler: QueryHandler,
     resume_handler: ResumeHandler,
-    /// Limits concurrent queries to [`MAX_QUERIES`].
+    /// The [`MAX_QUERIES`] permits for queries that this node responds to itself.
     query_permits: Arc<Semaphore>,
-    /// As many for detours, which wait for another node and must not hold up this one's responses.
+    /// A separate set of permits for detours, which wait for another node and must not hold up this node's own
+    /// responses.
     detour_permits: Arc<Semaphore>,
     link_auth: LinkAuth,
     cas: PeerCas,
     settings: Settings,
-    /// All links, since the port cannot tell which belong together.
+    /// One group for all links, since the port cannot tell which of them belong together.
     siblings: Siblings,
-    /// Tells the other nodes to open no more streams.
+    /// Canceling this token makes the other nodes open no more streams.
     leaving: CancellationToken,
+    /// Canceling this token ends every link and stream at once.
     abort: CancellationToken,
     tasks: TaskTracker,
 }
@@ -80,7 +84,7 @@ pub(crate) struct PeerParts {
     pub(crate) router: Arc<Router>,
     pub(crate) last_hop: Arc<dyn Fn() -> LastHop + Send + Sync>,
     pub(crate) traces: Traces,
-    /// Handles queries about this node.
+    /// The handler of queries about this node.
     pub(crate) query_handler: QueryHandler,
     pub(crate) resume_handler: ResumeHandler,
     pub(crate) link_auth: LinkAuth,
@@ -114,6 +118,7 @@ impl PeerPort {
             abort: CancellationToken::new(),
             tasks: TaskTracker::new(),
         };
+
         let peer = PeerPort { port, shared: shared.clone() };
         let balancer = WorkerBalancer::new(workers);
         let assign = move |from| balancer.assign(from);
@@ -133,17 +138,17 @@ impl PeerPort {
         if self.shared.leaving.is_cancelled() {
             return;
         }
-        let link = serve_link(io, from, self.shared.clone());
-        self.shared.tasks.spawn(self.shared.abort.clone().run_until_cancelled_owned(link));
+        self.shared.spawn(serve_link(io, from, self.shared.clone()));
     }
 
-    /// Stops accepting streams, lets open ones finish within `grace`, then aborts the rest. Does not wait for a stalled
-    /// worker.
+    /// Stops accepting streams, lets open ones finish within `grace`, then aborts the rest. It does not wait for a
+    /// stalled worker.
     pub(crate) async fn stop(self, grace: Duration) {
         let deadline = Instant::now() + grace;
         self.shared.leaving.cancel();
         self.port.close();
         self.shared.tasks.close();
+
         let all = async {
             self.port.tasks().wait().await;
             self.shared.tasks.wait().await;
@@ -172,6 +177,7 @@ async fn accept_link(accepted: AcceptedConnection, shared: Shared) {
             return permit.counts().record(Reason::Unauthenticated, &detail);
         }
     };
+
     // The peer is authenticated, so the connection can no longer be evicted.
     permit.set(ConnState::Busy);
     let trust = shared.cas.inbound(&*io);
@@ -185,6 +191,7 @@ async fn accept_link(accepted: AcceptedConnection, shared: Shared) {
     }
 }
 
+/// Serves the streams of an authenticated link until it closes, and drains it when the node leaves.
 async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
     let (mut session, control) = match AgentSession::handshake(io, &shared.settings).await {
         Ok(parts) => parts,
@@ -192,6 +199,7 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
     };
     session.join(&shared.siblings);
     let (mut control, _unread) = control.split();
+
     let mut draining = false;
     let mut silent_polls = 0;
     loop {
@@ -205,7 +213,7 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
             }
             // A peer that has vanished never acknowledges the GOAWAY.
             () = async { sleep(DRAIN_POLL_INTERVAL).await }, if draining => {
-                // A live one responds to this, even while a slow client holds up the end of a response.
+                // A live peer responds to a PING, even while a slow client holds up the end of a response.
                 session.line().send(Event::Ping);
                 silent_polls = if session.line().is_silent() { silent_polls + 1 } else { 0 };
                 if silent_polls >= MAX_SILENT_POLLS && !session.has_streams() {
@@ -215,42 +223,52 @@ async fn serve_link(io: BoxIo, addr: SocketAddr, shared: Shared) {
             }
         };
         match incoming {
-            Some(Ok(incoming)) if query::query_path(&incoming.request) == Some(query::RESUME_PATH) => {
-                shared
-                    .tasks
-                    .spawn(shared.abort.clone().run_until_cancelled_owned((shared.resume_handler)(incoming)));
-            }
-            Some(Ok(incoming)) if query::query_path(&incoming.request) == Some(roster::PATH) => {
-                let router = shared.router.clone();
-                let serve = async move { roster::serve(incoming, &router).await };
-                shared.tasks.spawn(shared.abort.clone().run_until_cancelled_owned(serve));
-            }
-            Some(Ok(incoming)) if query::query_path(&incoming.request).is_some() => {
-                let query_handler = shared.query_handler.clone();
-                let abort = shared.abort.clone();
-                let permits = match query::query_path(&incoming.request) {
-                    Some(path) if path.starts_with(query::DETOUR_PREFIX) => shared.detour_permits.clone(),
-                    _ => shared.query_permits.clone(),
-                };
-                shared.tasks.spawn(async move {
-                    abort.run_until_cancelled(query::serve_query(incoming, &query_handler, &permits)).await;
-                });
-            }
-            Some(Ok(mut incoming)) => {
-                let router = shared.router.clone();
-                let abort = shared.abort.clone();
-                let last_hop = (shared.last_hop)();
-                let span = start_span(&mut incoming.request, &shared.traces);
-                shared.tasks.spawn(boxed(|| async move {
-                    tokio::select! {
-                        () = relay(incoming, &router, &last_hop) => {}
-                        () = abort.cancelled() => {}
-                    }
-                    drop(span);
-                }));
-            }
+            Some(Ok(incoming)) => shared.spawn_stream(incoming),
             Some(Err(e)) => return debug!(peer.addr = %addr, error = %e, "peer link ended"),
             None => return,
         }
+    }
+}
+
+impl Shared {
+    /// Starts the task for one stream: a client's request, a resumed tunnel or a query.
+    fn spawn_stream(&self, incoming: Incoming) {
+        match query::query_path(&incoming.request) {
+            None => self.spawn_relay(incoming),
+            Some(query::RESUME_PATH) => self.spawn((self.resume_handler)(incoming)),
+            Some(roster::PATH) => {
+                let router = self.router.clone();
+                self.spawn(async move { roster::serve(incoming, &router).await });
+            }
+            Some(path) => {
+                let is_detour = path.starts_with(query::DETOUR_PREFIX);
+                let permits =
+                    if is_detour { self.detour_permits.clone() } else { self.query_permits.clone() };
+                let query_handler = self.query_handler.clone();
+                let abort = self.abort.clone();
+                self.tasks.spawn(async move {
+                    abort.run_until_cancelled(query::serve_query(incoming, &query_handler, &permits)).await;
+                });
+            }
+        }
+    }
+
+    fn spawn_relay(&self, mut incoming: Incoming) {
+        let router = self.router.clone();
+        let abort = self.abort.clone();
+        let last_hop = (self.last_hop)();
+        let span = start_span(&mut incoming.request, &self.traces);
+        self.tasks.spawn(boxed(|| async move {
+            tokio::select! {
+                () = relay(incoming, &router, &last_hop) => {}
+                () = abort.cancelled() => {}
+            }
+            drop(span);
+        }));
+    }
+
+    /// Runs a task until it ends or the port aborts it.
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(self.abort.clone().run_until_cancelled_owned(task));
     }
 }

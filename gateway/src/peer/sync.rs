@@ -21,10 +21,10 @@ use crate::route::Links;
 const UPDATES_PATH: &str = "/news";
 /// The ID of the responding node.
 const NODE: HeaderName = handshake::NODE_ID;
-/// The epoch of its process, which changes on restart.
+/// The epoch of the responding node's process, which changes on restart.
 const EPOCH: HeaderName = HeaderName::from_static("x-piko-node-epoch");
 
-/// Whether the remote end of a connection is the process that was dialed.
+/// Returns whether the remote end of a connection is the process that was dialed.
 pub(super) async fn is_expected_process(opener: &Opener, node: &RemoteNode) -> Result<bool, QueryError> {
     let response = query_connection(&opener.clone().into(), &Method::HEAD, UPDATES_PATH).await?;
     Ok(identifies(&response.headers, node))
@@ -66,6 +66,7 @@ pub(crate) fn respond(
         (&Method::GET, Some((epoch, have))) => encoding::encode_all(&table.news(epoch, have)),
         _ => Vec::new(),
     };
+
     let mut response = Response::new(Full::new(Bytes::from(updates)));
     if let Ok(id) = HeaderValue::from_str(identity.id.as_str()) {
         response.headers_mut().insert(NODE, id);

@@ -15,16 +15,16 @@ use crate::runtime::tls::{Connector, NodeTls};
 /// The CAs that verify other nodes.
 #[derive(Clone)]
 pub(crate) struct PeerCas {
-    /// The peer port, which has `client_cas`.
+    /// The TLS settings of the peer port, which has `client_cas`.
     port: Option<ServerTls>,
     /// The client for other peer ports, and its `root_cas`.
     client: Option<(Connector, Arc<RootCas>)>,
     rechecks: Arc<Rechecks>,
 }
 
-/// The other end of one link.
+/// The trust in the node at the other end of one link.
 pub(super) struct LinkTrust {
-    /// `None` unless a CA file has verified it.
+    /// The other node's certificate, or `None` unless a CA file has verified it.
     certificate: Option<Certificate>,
     rechecks: Arc<Rechecks>,
 }
@@ -39,7 +39,7 @@ impl PeerCas {
         PeerCas { port: tls.peer.clone(), client: tls.to_peer.clone().zip(tls.peer_roots.clone()), rechecks }
     }
 
-    /// The trust in a link that was just accepted.
+    /// Returns the trust in a link that was just accepted.
     pub(super) fn inbound(&self, io: &dyn Io) -> LinkTrust {
         let stream = (io as &dyn Any).downcast_ref::<Batched<server::TlsStream<TcpStream>>>();
         let client =
@@ -47,14 +47,15 @@ impl PeerCas {
         self.trust(client.map(Certificate::Client))
     }
 
-    /// The trust in a link that was just dialed to `addr`.
+    /// Returns the trust in a link that was just dialed to `addr`.
     pub(super) fn outbound(&self, addr: &str, io: &dyn Io) -> io::Result<LinkTrust> {
         let stream = (io as &dyn Any).downcast_ref::<Batched<client::TlsStream<TcpStream>>>();
         let Some(((connector, roots), stream)) = self.client.as_ref().zip(stream) else {
             return Ok(self.trust(None));
         };
-        // The handshake has read the file itself, and may have used a CA that was only just added.
-        if roots.reload() {
+        // The handshake has read the CA file itself, and may have used a CA that was only just added.
+        let has_changed = roots.reload();
+        if has_changed {
             self.rechecks.start();
         }
         let server = roots.server(stream.get_ref().1, connector.server_name(addr)?);
@@ -71,6 +72,7 @@ impl LinkTrust {
     pub(super) async fn withdrawn(&self) {
         let Some(certificate) = &self.certificate else { return std::future::pending().await };
         loop {
+            // Subscribe before checking, so that no recheck in between is missed.
             let mut next = self.rechecks.subscribe();
             if !certificate.is_trusted() {
                 return;

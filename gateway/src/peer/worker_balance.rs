@@ -1,4 +1,4 @@
-//! Assignment of inbound links to workers: each goes to the worker with the fewest links from the same address.
+//! The assignment of inbound links to workers: each goes to the worker with the fewest links from the same address.
 //!
 //! A busy node dials one lane per worker. If two lanes land on the same worker here, it does all their work while
 //! another is idle. Round robin does not prevent that, since other connections arrive between the lanes.
@@ -15,7 +15,7 @@ use crate::runtime::workers::Workers;
 /// The connections of the peer port, by worker.
 pub(super) struct WorkerBalancer {
     workers: Arc<Workers>,
-    /// For each worker, the address of each of its connections. The port limits how many there are.
+    /// The addresses of each worker's connections. The port limits how many there are.
     links: Mutex<Vec<Vec<IpAddr>>>,
 }
 
@@ -29,8 +29,9 @@ impl WorkerBalancer {
     pub(super) fn assign(self: &Arc<Self>, from: IpAddr) -> Placement {
         let mut links = self.links.lock();
         let load = |worker: usize| {
-            let same = links[worker].iter().filter(|other| **other == from).count();
-            (self.workers.heartbeats()[worker].late(STALL_THRESHOLD), same, links[worker].len())
+            let from_same_address = links[worker].iter().filter(|other| **other == from).count();
+            let is_stalled = self.workers.heartbeats()[worker].late(STALL_THRESHOLD);
+            (is_stalled, from_same_address, links[worker].len())
         };
         let least_loaded = self.workers.all().enumerate().min_by_key(|(worker, _)| load(*worker));
         let (worker, runtime) = least_loaded.expect("there is at least one worker");
@@ -39,7 +40,7 @@ impl WorkerBalancer {
     }
 }
 
-/// Counts a connection toward its worker until dropped.
+/// A guard that counts a connection toward its worker until it is dropped.
 struct ConnectionGuard {
     balancer: Arc<WorkerBalancer>,
     worker: usize,
