@@ -11,7 +11,7 @@ pub enum Address {
     Tcp {
         /// A host name or an IP address, without brackets.
         host: String,
-        /// The port.
+        /// The TCP port.
         port: u16,
     },
     /// A Unix socket path.
@@ -33,7 +33,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// A host as it is written before a port: an IPv6 address in brackets.
+/// Formats a host as it is written before a port, which puts an IPv6 address in brackets.
 pub fn bracketed(host: &str) -> String {
     if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
 }

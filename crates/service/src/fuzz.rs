@@ -19,15 +19,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::client::body::Body;
 use crate::client::h1::H1Connection;
-use crate::client::request::ServiceRequest;
+use crate::client::request::{ServiceRequest, expects_body};
 
-/// Maximum body size, in bytes.
+/// The maximum body size, in bytes.
 const MAX_BODY: usize = 4096;
 
 /// Checks that an independent parser, httparse, reads the bytes sent to a service as exactly one request with the same
 /// method, path, headers and body.
 ///
-/// Input format: `METHOD target [ended]`, one header per line, an empty line, then the body.
+/// The input consists of `METHOD target [ended]`, one header per line, an empty line, and then the body.
 pub fn service_request(input: &[u8]) {
     let (head, body) = match input.windows(2).position(|pair| pair == b"\n\n") {
         Some(at) => (&input[..at], &input[at + 2..]),
@@ -36,12 +36,10 @@ pub fn service_request(input: &[u8]) {
     let body = Bytes::copy_from_slice(&body[..body.len().min(MAX_BODY)]);
     let Some((request, ended)) = request(head) else { return };
     let Ok(head) = ServiceRequest::parse(request.into_parts().0, ended) else { return };
-    let method = head.method.clone();
-    let framing = head.framing;
-    let upgrade = head.upgrade.is_some();
+
     let declares_zero =
-        framing == Framing::Absent && !upgrade && crate::client::request::expects_body(&method);
-    let framing = if declares_zero { Framing::Length(0) } else { framing };
+        head.framing == Framing::Absent && head.upgrade.is_none() && expects_body(&head.method);
+    let framing = if declares_zero { Framing::Length(0) } else { head.framing };
     // A body that does not match its declared length closes the connection; the pool's tests cover that.
     let body = match framing {
         Framing::Absent => Bytes::new(),
@@ -49,21 +47,33 @@ pub fn service_request(input: &[u8]) {
         Framing::Length(_) => return,
         Framing::Open => body,
     };
-    let target = Uri::from(head.path.clone()).to_string();
+    let written = write_request(&head, body.clone());
+    check_request(&written, &head, framing, &body);
+}
+
+/// Returns the bytes that a service receives for a request.
+fn write_request(head: &ServiceRequest, body: Bytes) -> Vec<u8> {
     let service = Script::new(b"", 1);
     let written = service.written.clone();
     let mut conn = H1Connection::new(Box::new(service));
     let host = Authority::from_static("service:1");
-    complete(conn.exchange((&head, &host), Body::streaming(Chunks(body.clone())), &|_, _| {})).err();
-    let bytes = written.lock();
+    // The exchange fails, because this service closes without a response.
+    let _ = complete(conn.exchange((head, &host), Body::streaming(Chunks(body)), &|_, _| {}));
+    std::mem::take(&mut *written.lock())
+}
+
+/// Asserts that httparse reads `bytes` as exactly this request.
+fn check_request(bytes: &[u8], head: &ServiceRequest, framing: Framing, body: &[u8]) {
     let mut headers = [httparse::EMPTY_HEADER; 256];
     let mut parsed = httparse::Request::new(&mut headers);
-    let length = match parsed.parse(&bytes) {
+    let length = match parsed.parse(bytes) {
         Ok(httparse::Status::Complete(length)) => length,
         other => panic!("httparse found no request, {other:?}: {}", bytes.escape_ascii()),
     };
-    assert_eq!(parsed.method, Some(method.as_str()));
+    let target = Uri::from(head.path.clone()).to_string();
+    assert_eq!(parsed.method, Some(head.method.as_str()));
     assert_eq!(parsed.path, Some(target.as_str()));
+
     let values = |name: &str| -> Vec<&[u8]> {
         let named = parsed.headers.iter().filter(|field| field.name.eq_ignore_ascii_case(name));
         named.map(|field| field.value).collect()
@@ -72,16 +82,18 @@ pub fn service_request(input: &[u8]) {
     for private in &headers::PRIVATE {
         assert!(values(private.as_str()).is_empty(), "{private}");
     }
+    let upgrade = head.upgrade.is_some();
     let connection = values("connection");
     assert!(if upgrade { connection == [b"Upgrade"] } else { connection.is_empty() });
     assert_eq!(values("upgrade").len(), usize::from(upgrade));
+
     let lengths = values("content-length");
     let codings = values("transfer-encoding");
     let rest = &bytes[length..];
     match framing {
         Framing::Open => {
             assert!(lengths.is_empty() && codings == [b"chunked"], "{}", bytes.escape_ascii());
-            assert_eq!(decode_chunked(rest).as_deref(), Some(&body[..]), "{}", bytes.escape_ascii());
+            assert_eq!(decode_chunked(rest).as_deref(), Some(body), "{}", bytes.escape_ascii());
         }
         Framing::Length(length) => {
             assert!(codings.is_empty() && lengths == [length.to_string().as_bytes()]);
@@ -107,6 +119,7 @@ pub fn service_response(input: &[u8]) {
             }
             assert_eq!(split, whole, "{method} in reads of {step}");
         }
+
         let Some(response) = whole.filter(|response| !response.status.is_informational()) else { continue };
         let regenerated = [header::HOST, header::CONTENT_LENGTH, header::TE];
         assert!(
@@ -159,6 +172,7 @@ pub(crate) fn read_response(method: &Method, input: &[u8], step: usize) -> Optio
     Some(ReadResponse { informational, status: head.status, headers: head.headers, body, reusable })
 }
 
+/// Parses the head of a fuzz input. Returns the request, and whether its head ends the stream.
 fn request(head: &[u8]) -> Option<(Request<()>, bool)> {
     let mut lines = head.split(|byte| *byte == b'\n');
     let mut words = lines.next()?.split(|byte| *byte == b' ');
@@ -176,8 +190,10 @@ fn request(head: &[u8]) -> Option<(Request<()>, bool)> {
         }
     }
     // CONNECT requests take the TCP path.
-    (request.method() != Method::CONNECT && !request.headers().contains_key(header::CONNECTION))
-        .then_some((request, ended))
+    if request.method() == Method::CONNECT || request.headers().contains_key(header::CONNECTION) {
+        return None;
+    }
+    Some((request, ended))
 }
 
 /// A body of unknown length, in small chunks.
@@ -201,7 +217,7 @@ impl http_body::Body for Chunks {
 pub(crate) struct Script {
     written: Arc<Mutex<Vec<u8>>>,
     response: Bytes,
-    /// Maximum bytes per read.
+    /// The maximum number of bytes per read.
     step: usize,
 }
 
@@ -249,7 +265,8 @@ fn complete<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Decodes a chunked body without extensions (RFC 9112, section 7.1). `None` if it is malformed or has trailing bytes.
+/// Decodes a chunked body without extensions (RFC 9112, section 7.1). Returns `None` if it is malformed or has trailing
+/// bytes.
 fn decode_chunked(mut rest: &[u8]) -> Option<Vec<u8>> {
     let mut body = Vec::new();
     loop {

@@ -11,7 +11,7 @@ pub fn set_index(index: usize) {
     INDEX.set(index);
 }
 
-/// The index of the calling worker thread, or 0 on any other thread.
+/// Returns the index of the calling worker thread, or 0 on any other thread.
 #[inline]
 pub fn index() -> usize {
     INDEX.get()

@@ -9,12 +9,12 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use parking_lot::Mutex;
 use piko_tunnel::stream::receive::ReceiveError;
 
-/// Maximum size of the replay buffer, in bytes. Matches the node's retry buffer.
+/// The maximum size of the replay buffer, in bytes. It matches the node's retry buffer.
 const MAX_REPLAY_BYTES: usize = 64 << 10;
 
 /// An observer that records a body as it passes, such as the inspector.
 pub trait BodyTap: Send + Sync {
-    /// Records data.
+    /// Records bytes that do not come as frames, such as those of an upgraded connection.
     fn on_data(&self, data: &[u8]);
     /// Records the data or trailers of a frame.
     fn on_frame(&self, frame: &Frame<Bytes>);
@@ -24,7 +24,7 @@ pub trait BodyTap: Send + Sync {
 #[derive(Default)]
 pub struct Body {
     buffered: Bytes,
-    /// Boxed because a request's future stores a `Body` in many places.
+    /// The part that is still arriving. It is boxed because a request's future stores a `Body` in many places.
     streaming: Option<Box<dyn HttpBody<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin>>,
 }
 
@@ -35,7 +35,7 @@ impl From<Bytes> for Body {
 }
 
 impl Body {
-    /// A body that is read as it is sent.
+    /// Creates a body that is read as it is sent.
     pub fn streaming(
         streaming: impl HttpBody<Data = Bytes, Error = ReceiveError> + Send + Sync + Unpin + 'static,
     ) -> Body {
@@ -66,20 +66,21 @@ impl HttpBody for Body {
 
     fn size_hint(&self) -> SizeHint {
         let streaming = self.streaming.as_ref().map_or(SizeHint::with_exact(0), HttpBody::size_hint);
-        let complete =
-            streaming.exact().map(|streaming| SizeHint::with_exact(streaming + self.buffered.len() as u64));
-        complete.unwrap_or_default()
+        match streaming.exact() {
+            Some(streaming) => SizeHint::with_exact(streaming + self.buffered.len() as u64),
+            None => SizeHint::default(),
+        }
     }
 }
 
-/// A shared handle to a body being sent. Buffers what is read, so that the request can be retried.
+/// A shared handle to a body that is being sent. It buffers what is read, so that the request can be retried.
 #[derive(Clone)]
 pub(crate) struct ReplayBody(Arc<Mutex<ReplayState>>);
 
 struct ReplayState {
     body: Body,
-    /// A copy of the bytes read so far; referencing a chunk would retain the whole buffer it was read into. `None` once
-    /// the body can no longer be replayed.
+    /// A copy of the bytes read so far, or `None` once the body can no longer be replayed. Referencing a chunk instead
+    /// would retain the whole buffer that it was read into.
     read: Option<BytesMut>,
 }
 
@@ -88,7 +89,7 @@ impl ReplayBody {
         ReplayBody(Arc::new(Mutex::new(ReplayState { body, read: Some(BytesMut::new()) })))
     }
 
-    /// Frees the replay buffer. Called once the service has responded.
+    /// Frees the replay buffer, which is not needed once the service has responded.
     pub(crate) fn release(&self) {
         self.0.lock().read = None;
     }
@@ -115,10 +116,10 @@ impl HttpBody for ReplayBody {
             return Poll::Ready(None);
         };
         match (frame.data_ref(), &mut *read) {
-            (Some(data), Some(state)) if state.len() + data.len() <= MAX_REPLAY_BYTES => {
-                state.extend_from_slice(data)
+            (Some(data), Some(copy)) if copy.len() + data.len() <= MAX_REPLAY_BYTES => {
+                copy.extend_from_slice(data)
             }
-            // Over the limit, or trailers, which are too rare to be worth replaying.
+            // The body is over the limit, or it has trailers, which are too rare to be worth replaying.
             _ => *read = None,
         }
         Poll::Ready(Some(Ok(frame)))

@@ -27,33 +27,34 @@ use tokio_rustls::TlsConnector;
 use tracing::debug;
 
 use super::error::{AgentFailure, classify_connect, classify_tls};
-use super::replicas::Replica;
+use super::replicas::{FirstReplica, Replica};
 use crate::address::Address;
 use crate::io::dns;
 use crate::io::tls::ServiceTls;
 use crate::limits::CONNECT_TIMEOUT;
 
-/// ALPN protocol IDs (RFC 7301).
+/// The ALPN protocol ID of HTTP/2 (RFC 7301).
 const H2: &[u8] = b"h2";
+/// The ALPN protocol ID of HTTP/1.1.
 const HTTP1: &[u8] = b"http/1.1";
 
 /// A connection that is being opened.
 pub type Connecting = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
-/// Opens a connection to a service. [`io::ErrorKind::ConnectionRefused`] means that the service takes no new work. The
-/// request was not sent, so its stream is reset with `REFUSED_STREAM` and the node retries elsewhere, whatever the
-/// method.
+/// A function that opens a connection to a service. [`io::ErrorKind::ConnectionRefused`] means that the service takes
+/// no new work. The request was not sent, so its stream is reset with `REFUSED_STREAM` and the node retries elsewhere,
+/// whatever the method.
 pub type Connect = Arc<dyn Fn() -> Connecting + Send + Sync>;
-/// Like [`Connect`], on behalf of a client.
+/// A function that opens a connection like [`Connect`], on behalf of the client with this address.
 pub type ConnectFor = Arc<dyn Fn(Option<SocketAddr>) -> Connecting + Send + Sync>;
 
 tokio::task_local! {
-    /// Connection attempts of the request that the current task serves.
+    /// The connection attempts of the request that the current task serves.
     static ATTEMPTS: Attempts;
 }
 
 #[derive(Default)]
 struct Attempts {
-    /// Total time spent connecting.
+    /// The total time spent connecting, or `None` before the first attempt has ended.
     waited: Cell<Option<Duration>>,
     /// The latest attempt is still in its DNS lookup.
     resolving: Cell<bool>,
@@ -64,8 +65,8 @@ pub fn timed<T>(serving: impl Future<Output = T>) -> impl Future<Output = T> {
     ATTEMPTS.scope(Attempts::default(), serving)
 }
 
-/// Time the current request has spent connecting to its service, including failed attempts. `None` if it opened no
-/// connection.
+/// Returns the time that the current request has spent connecting to its service, including failed attempts, or `None`
+/// if it opened no connection.
 pub fn waited() -> Option<Duration> {
     ATTEMPTS.try_with(|attempts| attempts.waited.get()).ok().flatten()
 }
@@ -78,7 +79,7 @@ pub fn timed_out() -> AgentFailure {
     }
 }
 
-/// Records the connect time on drop, so that canceled attempts count too.
+/// A guard that records the connect time on drop, so that canceled attempts count too.
 pub(super) struct ConnectTimer(Instant);
 
 impl ConnectTimer {
@@ -89,14 +90,16 @@ impl ConnectTimer {
 
 impl Drop for ConnectTimer {
     fn drop(&mut self) {
-        let more = self.0.elapsed();
+        let elapsed = self.0.elapsed();
         // Health checks run outside any request scope.
-        let _ = ATTEMPTS
-            .try_with(|Attempts { waited, .. }| waited.set(Some(waited.get().unwrap_or_default() + more)));
+        let _ = ATTEMPTS.try_with(|attempts| {
+            let before = attempts.waited.get().unwrap_or_default();
+            attempts.waited.set(Some(before + elapsed));
+        });
     }
 }
 
-/// Opens connections to one service.
+/// The source of new connections to one service.
 pub struct Connector {
     destination: ConnectTarget,
     tls: Option<Tls>,
@@ -110,7 +113,7 @@ enum ConnectTarget {
     Tcp {
         host: String,
         port: u16,
-        /// See [`piko_net::socket::set_keepalive`].
+        /// The setting for [`piko_net::socket::set_keepalive`].
         keepalive: Option<Duration>,
     },
     Replica {
@@ -122,7 +125,7 @@ enum ConnectTarget {
     Checked(CheckedConnect),
 }
 
-/// Connects to an address that a client named, if it is allowed.
+/// A function that connects to an address that a client named, if it is allowed.
 type CheckedConnect =
     Box<dyn Fn() -> Pin<Box<dyn Future<Output = Result<TcpStream, AgentFailure>> + Send>> + Send + Sync>;
 
@@ -131,17 +134,25 @@ struct Tls {
     live: LiveClientTls,
 }
 
+/// The HTTP versions that a new connection may use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Versions {
+    Any,
+    Http1Only,
+}
+
 /// An established connection and its negotiated protocol.
 pub struct ServiceConnection {
     pub(crate) io: BoxIo,
     pub(crate) http2: bool,
-    /// It reached another replica than the connector's own. Reusing it would keep traffic away from that one.
+    /// The connection reached another replica than the connector's own. Reusing it would keep traffic away from the
+    /// connector's replica.
     pub(crate) is_failover: bool,
 }
 
 impl Connector {
-    /// `tls` is set for an `https` service, and `prior_knowledge` for an `h2c` one. Returns `None` if the host is not a
-    /// valid TLS server name.
+    /// Creates a connector. `tls` is set for an `https` service, and `prior_knowledge` for an `h2c` one. Returns `None`
+    /// if TLS is set and the address has no valid server name.
     pub fn new(
         address: &Address,
         tls: Option<LiveClientTls>,
@@ -190,7 +201,8 @@ impl Connector {
 
     /// Connects within [`CONNECT_TIMEOUT`] and lets the service choose the protocol.
     pub async fn connect(&self) -> Result<ServiceConnection, AgentFailure> {
-        self.connect_with_timeout(self.http1_required.load(Relaxed), 0).await
+        let versions = if self.http1_required.load(Relaxed) { Versions::Http1Only } else { Versions::Any };
+        self.connect_with_timeout(versions, FirstReplica::Own).await
     }
 
     /// Uses only HTTP/1.1 for all future connections.
@@ -200,39 +212,44 @@ impl Connector {
 
     /// Connects within [`CONNECT_TIMEOUT`] using HTTP/1.1, which upgrades require.
     pub(crate) async fn connect_http1(&self) -> Result<ServiceConnection, AgentFailure> {
-        self.connect_with_timeout(true, 0).await
+        self.connect_with_timeout(Versions::Http1Only, FirstReplica::Own).await
     }
 
-    /// Like [`Connector::connect_http1`], but tries the next replica first.
+    /// Connects like [`Connector::connect_http1`], but tries the next replica first.
     pub(crate) async fn fail_over(&self) -> Result<ServiceConnection, AgentFailure> {
-        self.connect_with_timeout(true, 1).await
+        self.connect_with_timeout(Versions::Http1Only, FirstReplica::Next).await
     }
 
-    /// `skip` is the number of replicas to try last.
     async fn connect_with_timeout(
         &self,
-        http1: bool,
-        skip: usize,
+        versions: Versions,
+        first: FirstReplica,
     ) -> Result<ServiceConnection, AgentFailure> {
         let _timer = ConnectTimer::start();
-        let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(http1, skip)).await;
+        let connected = timeout(CONNECT_TIMEOUT, self.connect_inner(versions, first)).await;
         connected.unwrap_or(Err(AgentFailure::Timeout))
     }
 
-    /// Opens a raw TCP connection and returns it with the host name. `None` unless the service is plaintext TCP.
+    /// Opens a raw TCP connection and returns it with the host name. Returns `None` if that fails, or unless the
+    /// service uses plaintext TCP.
     pub(crate) async fn without_tls(&self) -> Option<(TcpStream, String)> {
         let ConnectTarget::Tcp { host, port, keepalive } = &self.destination else { return None };
         if self.tls.is_some() {
             return None;
         }
-        Some((dial(host, *port, *keepalive).await.ok()?, host.clone()))
+        let stream = dial(host, *port, *keepalive).await.ok()?;
+        Some((stream, host.clone()))
     }
 
-    async fn connect_inner(&self, http1: bool, skip: usize) -> Result<ServiceConnection, AgentFailure> {
+    async fn connect_inner(
+        &self,
+        versions: Versions,
+        first: FirstReplica,
+    ) -> Result<ServiceConnection, AgentFailure> {
         let mut is_failover = false;
         let stream: TcpStream = match &self.destination {
             ConnectTarget::Replica { replica, keepalive } => {
-                let stream = open(replica.in_order(skip), *keepalive).await?;
+                let stream = open(replica.in_order(first), *keepalive).await?;
                 is_failover = stream.peer_addr().ok() != Some(replica.addr());
                 stream
             }
@@ -250,15 +267,20 @@ impl Connector {
                 return Ok(ServiceConnection { io, http2: false, is_failover });
             }
         };
+
         let Some(tls) = &self.tls else {
             return Ok(ServiceConnection {
                 io: Box::new(stream),
-                http2: self.prior_knowledge && !http1,
+                http2: self.prior_knowledge && versions == Versions::Any,
                 is_failover,
             });
         };
+
         // The service picks the protocol by ALPN.
-        let connector = tls.with_alpn(if http1 { &[HTTP1] } else { &[H2, HTTP1] });
+        let connector = tls.with_alpn(match versions {
+            Versions::Any => &[H2, HTTP1],
+            Versions::Http1Only => &[HTTP1],
+        });
         let stream = connector.connect(tls.name.clone(), stream).await.map_err(|e| {
             debug!(error = %e, "TLS handshake with the service failed");
             classify_tls(&e)
@@ -272,17 +294,23 @@ async fn dial(host: &str, port: u16, keepalive: Option<Duration>) -> Result<TcpS
     open(resolve(host, port).await?, keepalive).await
 }
 
+/// Looks up a host. If the request times out meanwhile, [`timed_out`] reports a DNS failure.
 pub(super) async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, AgentFailure> {
-    let resolving = |now| ATTEMPTS.try_with(|attempts| attempts.resolving.set(now)).unwrap_or_default();
-    resolving(true);
+    set_resolving(true);
     let found = dns::lookup(host, port).await.map_err(|error| {
         debug!(host, port, %error, "failed to connect to the service");
         classify_lookup()
     })?;
-    resolving(false);
+    set_resolving(false);
     Ok(found)
 }
 
+fn set_resolving(is_resolving: bool) {
+    // Health checks run outside any request scope.
+    let _ = ATTEMPTS.try_with(|attempts| attempts.resolving.set(is_resolving));
+}
+
+/// Opens a TCP connection to one of the addresses.
 pub(super) async fn open(
     addrs: Vec<SocketAddr>,
     keepalive: Option<Duration>,
@@ -330,14 +358,14 @@ pub async fn raw(
     announce(io, proxy_protocol, client, port).await
 }
 
-/// Like [`raw`], for a replica. Fails over to the others.
+/// Connects to a replica as [`raw`] does to an address, and fails over to the other replicas.
 pub async fn raw_replica(
     replica: &Replica,
     proxy_protocol: Option<ProxyProtocol>,
     client: Option<SocketAddr>,
 ) -> Result<BoxIo, AgentFailure> {
     let _timer = ConnectTimer::start();
-    let stream = open(replica.in_order(0), Some(SILENCE)).await?;
+    let stream = open(replica.in_order(FirstReplica::Own), Some(SILENCE)).await?;
     announce(Box::new(stream), proxy_protocol, client, replica.addr().port()).await
 }
 

@@ -26,18 +26,20 @@ use crate::limits::{
 /// The destinations of one listener.
 pub struct Destinations {
     list: Arc<DestinationList>,
-    /// The agent's inspector, which a port range may include by accident. It shows and replays other listeners' requests.
+    /// The agent's inspector, which a port range may include by accident. It shows and replays other listeners'
+    /// requests.
     inspector: Option<SocketAddr>,
     /// The number of stalled attempts, by destination.
     stalled: Mutex<HashMap<DestinationAddr, usize>>,
+    /// The permits for attempts that wait for a slow DNS lookup.
     awaiting_dns: Semaphore,
 }
 
-/// Counts an attempt as stalled until dropped.
+/// A guard that counts an attempt as stalled until it is dropped.
 struct Stalled<'a>(&'a Destinations, &'a DestinationAddr);
 
 impl Destinations {
-    /// `inspector` is never dialed, whatever the list says.
+    /// Creates the destinations that `list` allows. `inspector` is never dialed, whatever the list says.
     pub fn new(list: Arc<DestinationList>, inspector: Option<SocketAddr>) -> Destinations {
         Destinations {
             list,
@@ -47,12 +49,12 @@ impl Destinations {
         }
     }
 
-    /// The allow list.
+    /// Returns the allow list.
     pub fn list(&self) -> &Arc<DestinationList> {
         &self.list
     }
 
-    /// Like [`connect::raw`], for a destination. Also returns the address that was dialed.
+    /// Connects to a destination as [`connect::raw`] does to a service. Also returns the address that was dialed.
     pub async fn raw(
         &self,
         destination: &DestinationAddr,
@@ -62,10 +64,11 @@ impl Destinations {
         let _timer = ConnectTimer::start();
         let stream = self.connect(destination, Some(SILENCE)).await?;
         let ip = stream.peer_addr().map_err(|e| classify_connect(&e))?.ip();
-        Ok((connect::announce(Box::new(stream), proxy_protocol, client, destination.port).await?, ip))
+        let io = connect::announce(Box::new(stream), proxy_protocol, client, destination.port).await?;
+        Ok((io, ip))
     }
 
-    /// A connector for the HTTP/1.1 service at a destination.
+    /// Returns a connector for the HTTP/1.1 service at a destination.
     pub fn connector(
         self: Arc<Self>,
         destination: DestinationAddr,
@@ -90,7 +93,8 @@ impl Destinations {
         timeout(CONNECT_TIMEOUT, Box::pin(attempt)).await.map_err(|_| connect::timed_out())?
     }
 
-    /// A slow lookup says nothing about the destination, so it has a limit of its own.
+    /// Connects to the addresses that `lookup` finds. A slow lookup says nothing about the destination, so it does not
+    /// count as a stalled attempt, and has a limit of its own.
     async fn open(
         &self,
         destination: &DestinationAddr,
@@ -149,10 +153,11 @@ impl<'a> Stalled<'a> {
         let mut stalled = destinations.stalled.lock();
         let own = stalled.get(destination).copied().unwrap_or(0);
         let all = stalled.values().sum::<usize>();
-        (own < MAX_STALLED_PER_DESTINATION && all < MAX_STALLED_PER_LISTENER).then(|| {
-            stalled.insert(destination.clone(), own + 1);
-            Stalled(destinations, destination)
-        })
+        if own >= MAX_STALLED_PER_DESTINATION || all >= MAX_STALLED_PER_LISTENER {
+            return None;
+        }
+        stalled.insert(destination.clone(), own + 1);
+        Some(Stalled(destinations, destination))
     }
 }
 
@@ -162,7 +167,9 @@ impl Drop for Stalled<'_> {
         let mut stalled = destinations.stalled.lock();
         match stalled.get_mut(destination) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(stalled.remove(destination)),
+            _ => {
+                stalled.remove(destination);
+            }
         }
     }
 }

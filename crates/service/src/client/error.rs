@@ -37,14 +37,15 @@ impl From<BadFraming> for NoResponse {
 
 /// The reason an exchange produced no response.
 pub(crate) enum ExchangeError {
-    /// The connection closed before any of the request was written. Carries the body for a retry.
+    /// The connection closed before any of the request was written. The body is returned for a retry.
     Unsent(Body),
     /// The connection closed before the first response byte. The service may have processed the request.
     ClosedEarly,
-    /// The service did not process the request. Carries the complete body for a retry.
+    /// The service did not process the request. The complete body is returned for a retry.
     Refused(Body),
-    /// The service did not process the request and requires HTTP/1.1. Carries the body if it can be replayed.
+    /// The service did not process the request and requires HTTP/1.1. The body is returned if it can be replayed.
     Http1Required(Option<Body>),
+    /// The request must not be retried.
     Failed(NoResponse),
 }
 
@@ -84,9 +85,9 @@ pub fn classify_connect(error: &io::Error) -> AgentFailure {
         | io::ErrorKind::NetworkUnreachable
         | io::ErrorKind::NetworkDown
         | io::ErrorKind::AddrNotAvailable
-        // Blocked by a firewall, or by the permissions of a Unix socket.
+        // A firewall or the permissions of a Unix socket have blocked the connection.
         | io::ErrorKind::PermissionDenied => AgentFailure::NoRoute,
-        // Includes a Unix socket that does not exist.
+        // This includes a Unix socket that does not exist.
         _ => AgentFailure::Refused,
     }
 }
@@ -111,20 +112,22 @@ pub(crate) fn classify_tls(error: &io::Error) -> AgentFailure {
     }
 }
 
-/// Whether the bytes start a TLS alert or handshake record (RFC 8446, section 5.1), as a TLS-only service sends in
-/// response to plaintext.
+/// Returns whether the bytes start a TLS alert or handshake record (RFC 8446, section 5.1), as a TLS-only service sends
+/// in response to plaintext.
 pub(crate) fn is_tls(bytes: &[u8]) -> bool {
     matches!(bytes, [0x15 | 0x16, 3, ..])
 }
 
-/// Whether the bytes start an HTTP/2 server preface, a SETTINGS frame (RFC 9113, section 3.4). An HTTP/2-only service
-/// sends it regardless of the request.
+/// Returns whether the bytes start an HTTP/2 server preface, a SETTINGS frame (RFC 9113, section 3.4). An HTTP/2-only
+/// service sends it regardless of the request.
 pub(crate) fn is_http2(bytes: &[u8]) -> bool {
     matches!(bytes, [0, _, _, 4, 0, 0, 0, 0, 0, ..])
 }
 
-/// Sends an error response. A response to HEAD has no body (RFC 9110, section 9.3.2). `grpc` is the content type of a
-/// gRPC request; `request_id` is included so that the client can report it.
+/// Sends an error response, and returns its status. A response to HEAD has no body (RFC 9110, section 9.3.2).
+///
+/// `about` holds two of the request's headers: its content type if it is a gRPC request, and its request ID, which the
+/// response includes so that the client can report it.
 pub fn reply(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
@@ -134,7 +137,7 @@ pub fn reply(
     reply_with(respond, method, about, failure.row())
 }
 
-/// Like [`reply`], for a row with a more specific message.
+/// Sends an error response like [`reply`], from a row with a more specific message.
 pub fn reply_with(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
@@ -147,6 +150,7 @@ pub fn reply_with(
         let _ = respond.send_response(response, true);
         return row.status;
     }
+
     let hint = Some(row.hint).filter(|hint| !hint.is_empty());
     let fields = failure::BodyFields { hint, request_id, ..failure::BodyFields::default() };
     let body = Bytes::from(failure::body(row.message, row.code, fields));
@@ -158,9 +162,10 @@ pub fn reply_with(
     if row.code == AgentFailure::Draining.row().code {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }
-    let head = *method == Method::HEAD;
-    if let Ok(mut send) = respond.send_response(response, head)
-        && !head
+
+    let is_head = *method == Method::HEAD;
+    if let Ok(mut send) = respond.send_response(response, is_head)
+        && !is_head
     {
         // The stream may already be reset.
         let _ = send.send_data(body, true);

@@ -1,6 +1,6 @@
 //! An HTTP/2 connection to a service, shared by all requests of one thread.
 //!
-//! Uses h2 directly, because hyper's client does not expose informational responses over HTTP/2, and treats a reset
+//! It uses h2 directly, because hyper's client does not expose informational responses over HTTP/2, and treats a reset
 //! with `CANCEL` or `NO_ERROR` as the end of a body.
 
 use std::future::{Future as _, poll_fn};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use h2::client::{Builder, ResponseFuture, SendRequest};
-use h2::{Reason, RecvStream};
+use h2::{Reason, RecvStream, SendStream};
 use http::{HeaderMap, Request, Response};
 use http_body::{Body as HttpBody, Frame};
 use parking_lot::Mutex;
@@ -31,20 +31,22 @@ use super::head::{OnInformational, ResponseHead, auth_challenge, normalize};
 use super::keepalive::{self, Activity, OpenRequest};
 use crate::limits::{CONNECTION_WINDOW, INITIAL_MAX_STREAMS, STREAM_WINDOW};
 
-/// Holds the connection that new requests use.
+/// The holder of the connection that new requests use.
 #[derive(Default)]
 pub(crate) struct Slot(Mutex<Option<SharedConnection>>);
 
-/// A multiplexed connection. Closes when the last handle is dropped.
+/// A multiplexed connection, which closes when its last handle is dropped.
 #[derive(Clone)]
 pub(crate) struct SharedConnection {
-    /// Locked by one request at a time. Requests beyond the service's stream limit queue here, unsent.
+    /// The opener of streams, which one request locks at a time. Requests beyond the service's stream limit queue here,
+    /// unsent.
     sender: Arc<AsyncMutex<SendRequest<Bytes>>>,
     activity: Arc<Activity>,
     driver: Arc<AbortOnDropHandle<()>>,
 }
 
 impl Slot {
+    /// Returns the current connection, if it accepts new requests.
     pub(crate) fn live(&self) -> Option<SharedConnection> {
         let slot = self.0.lock();
         slot.as_ref().filter(|connection| connection.is_live()).cloned()
@@ -58,20 +60,9 @@ impl Slot {
     /// Starts HTTP/2 on a new connection and makes it current. Requests on the previous connection finish there.
     pub(crate) async fn start(&self, io: BoxIo) -> Result<SharedConnection, AgentFailure> {
         let io = BufferedIo::new(io);
-        let (sender, mut connection) = Builder::new()
-            .enable_push(false)
-            .initial_max_send_streams(INITIAL_MAX_STREAMS)
-            .initial_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_frame_size(MAX_FRAME)
-            .max_header_list_size(MAX_HEADER_LIST)
-            .max_send_buffer_size(MAX_SEND_BUFFER)
-            // Late frames on streams that clients canceled must not close the shared connection.
-            .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
-            .max_local_error_reset_streams(None)
-            .handshake::<_, Bytes>(io.clone())
-            .await
-            .map_err(|_| AgentFailure::Closed)?;
+        let handshake = builder().handshake::<_, Bytes>(io.clone());
+        let (sender, mut connection) = handshake.await.map_err(|_| AgentFailure::Closed)?;
+
         let activity = Arc::new(Activity::default());
         let watched = activity.clone();
         let driver = tokio::spawn(async move {
@@ -84,6 +75,7 @@ impl Slot {
                 () = keepalive::watch(pings, &watched) => debug!("PING to the service timed out; closing the connection"),
             }
         });
+
         let driver = Arc::new(AbortOnDropHandle::new(driver));
         let started = SharedConnection { sender: Arc::new(AsyncMutex::new(sender)), activity, driver };
         *self.0.lock() = Some(started.clone());
@@ -91,13 +83,29 @@ impl Slot {
     }
 }
 
+fn builder() -> Builder {
+    let mut builder = Builder::new();
+    builder
+        .enable_push(false)
+        .initial_max_send_streams(INITIAL_MAX_STREAMS)
+        .initial_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(MAX_FRAME)
+        .max_header_list_size(MAX_HEADER_LIST)
+        .max_send_buffer_size(MAX_SEND_BUFFER)
+        // Late frames on streams that clients canceled must not close the shared connection.
+        .max_concurrent_reset_streams(MAX_REMEMBERED_RESETS)
+        .max_local_error_reset_streams(None);
+    builder
+}
+
 impl SharedConnection {
-    /// Whether the connection accepts new requests. It does not after a GOAWAY.
+    /// Returns whether the connection accepts new requests. It does not after a GOAWAY.
     fn is_live(&self) -> bool {
         if self.driver.is_finished() {
             return false;
         }
-        // Another request holds the lock; `exchange` detects a closed connection later.
+        // If another request holds the lock, `exchange` detects a closed connection later.
         let Ok(mut sender) = self.sender.try_lock() else { return true };
         !matches!(sender.poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Err(_)))
     }
@@ -114,6 +122,7 @@ impl SharedConnection {
             debug!(%error, "connection to the service is closed");
             return Err(ExchangeError::Refused(request.into_body()));
         }
+
         let (parts, body) = request.into_parts();
         let end = body.is_end_stream();
         let body = ReplayBody::new(body);
@@ -123,8 +132,8 @@ impl SharedConnection {
         let _ = poll_fn(|cx| sender.poll_ready(cx)).await;
         drop(sender);
         let (mut response, stream) = sent.map_err(|error| classify(&error, &body))?;
-        let mut upload =
-            Upload((!end).then(|| Box::pin(Sender::unmetered(stream).body(body.clone())) as Sending));
+
+        let mut upload = Upload::start(stream, &body, end);
         let head = poll_fn(|cx| {
             if let Poll::Ready(Err(UploadAborted)) = upload.poll(cx) {
                 return Poll::Ready(Err(ExchangeError::Failed(NoResponse::ClientGone)));
@@ -134,6 +143,7 @@ impl SharedConnection {
         .await?;
         body.release();
         in_flight.received();
+
         let (mut parts, stream) = head.into_parts();
         let challenge = auth_challenge(&parts);
         normalize(&mut parts)?;
@@ -196,7 +206,15 @@ impl H2Stream {
 pub(crate) struct Upload(Option<Sending>);
 
 impl Upload {
-    /// Drives the upload. Ready once the body is sent or the service stops accepting it.
+    /// Starts sending `body`, unless the request's head was its `end`.
+    fn start(stream: SendStream<Bytes>, body: &ReplayBody, end: bool) -> Upload {
+        if end {
+            return Upload(None);
+        }
+        Upload(Some(Box::pin(Sender::unmetered(stream).body(body.clone()))))
+    }
+
+    /// Drives the upload, and is ready once the body is sent or the service stops accepting it.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
         let Some(sending) = &mut self.0 else { return Poll::Ready(Ok(())) };
         let sent = ready!(sending.as_mut().poll(cx));
@@ -212,13 +230,15 @@ impl Upload {
 /// A response body. A chunk's flow-control capacity is released when the next chunk is polled.
 pub(crate) struct Http2Body {
     stream: RecvBuffer,
+    /// The length of the last chunk, whose capacity has not been released yet.
     unreleased: usize,
     data_done: bool,
     in_flight: OpenRequest,
 }
 
 impl Http2Body {
-    /// Merges the small frames that arrive while the reader waits for a slow client. In h2, each costs hundreds of bytes.
+    /// Merges the small frames that arrive while the reader waits for a slow client. In h2, each costs hundreds of
+    /// bytes.
     pub(crate) fn read_ahead(&mut self, cx: &mut Context<'_>) {
         if !self.data_done {
             self.stream.read_ahead(cx);
@@ -241,13 +261,13 @@ impl HttpBody for Http2Body {
         if !self.data_done {
             if let Some(data) = ready!(self.stream.poll_data(cx)) {
                 self.in_flight.received();
-                return Poll::Ready(Some(data.map(|data| {
-                    self.unreleased = data.len();
-                    Frame::data(data)
-                })));
+                let data = data?;
+                self.unreleased = data.len();
+                return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             self.data_done = true;
         }
+
         let trailers: Option<HeaderMap> = ready!(self.stream.poll_trailers(cx))?;
         Poll::Ready(trailers.map(|trailers| Ok(Frame::trailers(trailers))))
     }

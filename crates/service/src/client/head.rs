@@ -6,18 +6,18 @@ use piko_wire::{framing, headers, ntlm};
 
 use super::error::{AgentFailure, bad_response};
 
-/// Receives informational (1xx) responses, such as 103 Early Hints (RFC 8297), while the final head is awaited.
+/// A callback for informational (1xx) responses, such as 103 Early Hints (RFC 8297), while the final head is awaited.
 pub type OnInformational<'a> = &'a (dyn Fn(StatusCode, HeaderMap) + Sync);
 
 /// A final response head.
 pub struct ResponseHead {
-    /// Normalized, unless the status is 101.
+    /// The status and the headers, which are normalized unless the status is 101.
     pub parts: response::Parts,
     /// The connection-based authentication that the service requests.
     pub challenge: Option<AuthChallenge>,
 }
 
-/// Prepares a response head for the client. Removes hop-by-hop headers, Piko's own headers, and all framing except a
+/// Prepares a response head for the client. It removes hop-by-hop headers, Piko's own headers, and all framing except a
 /// single `Content-Length`.
 pub fn normalize(parts: &mut response::Parts) -> Result<(), AgentFailure> {
     let kinds = HeaderKinds::of(&parts.headers);
@@ -29,7 +29,8 @@ pub fn normalize(parts: &mut response::Parts) -> Result<(), AgentFailure> {
     normalize_classified(parts, kinds, coding).map(drop)
 }
 
-/// Like [`normalize`], for a head whose headers are already classified. Returns the `Content-Length` that it had.
+/// Does what [`normalize`] does, for a head whose headers are already classified. Returns the `Content-Length` that the
+/// head had.
 pub(super) fn normalize_classified(
     parts: &mut response::Parts,
     kinds: HeaderKinds,
@@ -42,6 +43,8 @@ pub(super) fn normalize_classified(
     if coding == Coding::Unsupported {
         return Err(bad_response("Transfer-Encoding is repeated, or is not chunked"));
     }
+
+    // Most heads have nothing to remove, or only a `Content-Length` that can stay as it is.
     let headers = &mut parts.headers;
     if kinds.are_end_to_end() {
         return Ok(None);
@@ -54,11 +57,12 @@ pub(super) fn normalize_classified(
     {
         return Ok(Some(length));
     }
+
     let length = framing::content_length(headers).map_err(|_| bad_response("invalid Content-Length"))?;
     // Over HTTP/2, any body without a length may have trailers (RFC 9110, section 6.6.2).
     let has_trailers = coding == Coding::Chunked
-        || coding == Coding::Absent && length.is_none() && parts.version == Version::HTTP_2;
-    let trailer = has_trailers.then(|| headers.remove(header::TRAILER)).flatten();
+        || (coding == Coding::Absent && length.is_none() && parts.version == Version::HTTP_2);
+    let trailer = if has_trailers { headers.remove(header::TRAILER) } else { None };
     headers::strip(headers);
     if let Some(trailer) = trailer {
         headers.insert(header::TRAILER, trailer);
@@ -69,7 +73,7 @@ pub(super) fn normalize_classified(
     Ok(length)
 }
 
-/// The `Content-Length`, if it is a single number without leading zeros, and need not be written again.
+/// Returns the `Content-Length`, if it is a single number without leading zeros, and need not be written again.
 fn canonical_length(headers: &HeaderMap) -> Option<u64> {
     let mut values = headers.get_all(header::CONTENT_LENGTH).into_iter();
     match (values.next()?.as_bytes(), values.next()) {
@@ -83,7 +87,7 @@ fn canonical_length(headers: &HeaderMap) -> Option<u64> {
 pub(super) enum Coding {
     Absent,
     Chunked,
-    /// Defined in RFC 2616, and still sent by some services.
+    /// The `identity` coding of RFC 2616, which some services still send.
     Identity,
     /// Any other coding, or several. The agent would have to decode them.
     Unsupported,
@@ -116,9 +120,14 @@ pub(super) fn auth_challenge(parts: &response::Parts) -> Option<AuthChallenge> {
         StatusCode::PROXY_AUTHENTICATION_REQUIRED => header::PROXY_AUTHENTICATE,
         _ => return None,
     };
-    let challenges = parts.headers.get_all(name).into_iter().filter_map(ntlm::token);
-    let step = |data: &[u8]| if data.is_empty() { AuthChallenge::Initial } else { AuthChallenge::Continued };
-    challenges.map(step).reduce(|one, other| if one == AuthChallenge::Continued { one } else { other })
+    let mut challenge = None;
+    for token in parts.headers.get_all(name).into_iter().filter_map(ntlm::token) {
+        if !token.is_empty() {
+            return Some(AuthChallenge::Continued);
+        }
+        challenge = Some(AuthChallenge::Initial);
+    }
+    challenge
 }
 
 #[cfg(test)]

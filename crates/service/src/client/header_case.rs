@@ -5,10 +5,10 @@
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HeaderCase {
-    /// `Content-Type`, as Go writes it. Piko's own `x-piko-*` headers stay in lowercase.
+    /// Names are written as Go writes them, such as `Content-Type`. Piko's own `x-piko-*` headers stay in lowercase.
     #[default]
     Capitalized,
-    /// `content-type`.
+    /// Names are written in lowercase, such as `content-type`.
     Lower,
 }
 
@@ -21,6 +21,7 @@ impl HeaderCase {
         out.extend_from_slice(b"\r\n");
     }
 
+    /// Appends a header's name and the colon and space after it.
     #[inline]
     pub(super) fn write_name(self, out: &mut Vec<u8>, name: &str) {
         let start = out.len();

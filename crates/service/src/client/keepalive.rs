@@ -26,7 +26,7 @@ pub(crate) struct Activity {
     received: AtomicU64,
 }
 
-/// Counts a request as in flight until its response ends.
+/// A guard that counts a request as in flight until its response ends.
 #[derive(Debug)]
 pub(crate) struct OpenRequest(Arc<Activity>);
 
@@ -64,27 +64,32 @@ struct Counters {
     received: u64,
 }
 
-/// PING state for the current period of silence.
+/// The state of the PINGs in the current period of silence.
 #[derive(Debug, Default)]
 struct PingSchedule {
+    /// The counters at the previous check.
     last: Counters,
-    /// PINGs since data last arrived; then the time of the last PING and the `started` count at that time.
+    /// The number of PINGs since data last arrived.
     pings: u32,
+    /// The time of the last PING, and the `started` count at that time.
     pinged: Option<(Instant, u64)>,
 }
 
 impl PingSchedule {
-    /// Whether a PING is due. Called once per [`PING_INTERVAL`], so an unchanged counter means silence for that long.
+    /// Returns whether a PING is due, and counts it as sent. This is called once per [`PING_INTERVAL`], so an unchanged
+    /// counter means silence for that long.
     fn should_ping(&mut self, snapshot: Counters, now: Instant) -> bool {
         let before = std::mem::replace(&mut self.last, snapshot);
         if snapshot.received != before.received {
             self.pings = 0;
-        }
-        // A request that started before the previous check is still waiting.
-        let waiting = before.started > snapshot.ended;
-        if !waiting || snapshot.received != before.received {
             return false;
         }
+        // A PING is sent only while a request that started before the previous check is still waiting.
+        let is_waiting = before.started > snapshot.ended;
+        if !is_waiting {
+            return false;
+        }
+
         let due = match (self.pings, self.pinged) {
             (0, _) | (_, None) => true,
             (1, Some((_, started))) if before.started > started => true,
@@ -98,15 +103,17 @@ impl PingSchedule {
     }
 }
 
-/// Returns when the service fails to acknowledge a PING. Cancel safe.
+/// Sends PINGs as they are due, and returns when the service fails to acknowledge one. This is cancel safe.
 pub(crate) async fn watch(mut pings: PingPong, activity: &Activity) {
     let mut schedule = PingSchedule::default();
     let mut ticks = interval(PING_INTERVAL);
     loop {
         let now = ticks.tick().await;
-        if schedule.should_ping(activity.snapshot(), now)
-            && !matches!(timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await, Ok(Ok(_)))
-        {
+        if !schedule.should_ping(activity.snapshot(), now) {
+            continue;
+        }
+        let pong = timeout(PING_TIMEOUT, pings.ping(Ping::opaque())).await;
+        if !matches!(pong, Ok(Ok(_))) {
             return;
         }
     }

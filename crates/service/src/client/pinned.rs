@@ -26,7 +26,7 @@ type Slot<L> = Arc<AsyncMutex<Option<IdlePinned<L>>>>;
 /// The pinned connections of one service, by client.
 pub(crate) struct PinnedConnections<L> {
     slots: Mutex<HashMap<ClientId, Slot<L>>>,
-    /// Notified when a slot is created or a connection is returned.
+    /// This wakes [`PinnedConnections::evict_idle`] when a slot is created or a connection is returned.
     changed: Notify,
 }
 
@@ -37,15 +37,19 @@ impl<L> Default for PinnedConnections<L> {
 }
 
 impl<L> PinnedConnections<L> {
-    /// Locks a client's slot and takes its connection. If `begin` is set, the request starts authentication and the
-    /// slot is created as needed. Otherwise returns `None` unless the client has a live connection.
-    pub(crate) async fn take(&self, client: &ClientId, begin: bool) -> Option<(PinGuard<L>, Option<Box<L>>)> {
+    /// Locks a client's slot and takes its connection, if it has a live one. If the request `begins_login`, the slot is
+    /// created as needed and may be empty. Any other request gets `None` unless there is a connection.
+    pub(crate) async fn take(
+        &self,
+        client: &ClientId,
+        begins_login: bool,
+    ) -> Option<(PinGuard<L>, Option<Box<L>>)> {
         let slot = {
             let mut pinned = self.slots.lock();
             match pinned.get(client) {
                 Some(slot) => slot.clone(),
-                None if begin => {
-                    // Prompts eviction of empty slots.
+                None if begins_login => {
+                    // This prompts the eviction of empty slots.
                     self.changed.notify_one();
                     pinned.entry(client.clone()).or_default().clone()
                 }
@@ -55,7 +59,11 @@ impl<L> PinnedConnections<L> {
         // The map is unlocked here, because this may wait for an entire request.
         let mut pin_guard = slot.lock_owned().await;
         let idle = pin_guard.take().filter(|idle| Instant::now() < idle.expires);
-        (begin || idle.is_some()).then(|| (pin_guard, idle.map(|idle| idle.conn)))
+        match idle {
+            Some(idle) => Some((pin_guard, Some(idle.conn))),
+            None if begins_login => Some((pin_guard, None)),
+            None => None,
+        }
     }
 
     /// Returns a connection to its slot. `max` bounds the number of idle pinned connections.
@@ -71,7 +79,8 @@ impl<L> PinnedConnections<L> {
         // Evict the oldest, so that clients that authenticate and never return cannot lock others out.
         let expires = |slot: &Slot<L>| slot.try_lock().ok()?.as_ref().map(|idle| idle.expires);
         let waiting = pinned.iter().filter_map(|(client, slot)| Some((expires(slot)?, client)));
-        if let Some(client) = waiting.min_by_key(|(expires, _)| *expires).map(|(_, client)| client.clone()) {
+        let oldest = waiting.min_by_key(|(expires, _)| *expires).map(|(_, client)| client.clone());
+        if let Some(client) = oldest {
             pinned.remove(&client);
         }
     }
@@ -91,7 +100,7 @@ impl<L> PinnedConnections<L> {
         let mut expired = Vec::new();
         let mut next: Option<Instant> = None;
         self.slots.lock().retain(|_, slot| {
-            // Locked by a request that is in flight or waiting.
+            // A locked slot belongs to a request that is in flight or waiting.
             let Ok(mut idle) = slot.try_lock() else { return true };
             match idle.take() {
                 Some(waiting) if now < waiting.expires => {

@@ -7,18 +7,26 @@ use std::sync::Arc;
 #[derive(Debug, Clone)]
 pub struct Replica {
     all: Arc<[SocketAddr]>,
-    /// Less than the length of `all`.
+    /// The position of this replica's own address, which is less than the length of `all`.
     index: usize,
 }
 
+/// The replica that a connection tries first.
+#[derive(Clone, Copy)]
+pub(super) enum FirstReplica {
+    Own,
+    /// The one after its own, which is then tried last.
+    Next,
+}
+
 impl Replica {
-    /// One replica for each address.
+    /// Returns one replica for each address.
     pub fn all(addrs: &[SocketAddr]) -> Vec<Replica> {
         let all: Arc<[SocketAddr]> = addrs.into();
         (0..all.len()).map(|index| Replica { all: all.clone(), index }).collect()
     }
 
-    /// Its own address.
+    /// Returns this replica's own address.
     pub fn addr(&self) -> SocketAddr {
         self.all[self.index]
     }
@@ -27,8 +35,12 @@ impl Replica {
         self.all.len() > 1
     }
 
-    /// All addresses, beginning `skip` positions after its own.
-    pub(super) fn in_order(&self, skip: usize) -> Vec<SocketAddr> {
-        self.all.iter().copied().cycle().skip(self.index + skip).take(self.all.len()).collect()
+    /// Returns all addresses, in the order in which to try them.
+    pub(super) fn in_order(&self, first: FirstReplica) -> Vec<SocketAddr> {
+        let start = match first {
+            FirstReplica::Own => self.index,
+            FirstReplica::Next => self.index + 1,
+        };
+        self.all.iter().copied().cycle().skip(start).take(self.all.len()).collect()
     }
 }

@@ -17,25 +17,25 @@ use piko_wire::{headers, ntlm};
 
 use super::header_case::HeaderCase;
 
-/// Initial capacity for an encoded head, in bytes.
+/// The initial capacity for an encoded head, in bytes.
 const TYPICAL_HEAD: usize = 1 << 10;
 
 /// A request head without hop-by-hop state.
 #[derive(Debug, Clone)]
 pub struct ServiceRequest {
-    /// The method.
+    /// The client's method, unchanged.
     pub method: Method,
     /// The path and query.
     pub path: PathAndQuery,
     /// The host that the client addressed, if it came as `:authority` rather than `Host`.
     authority: Option<Authority>,
-    /// End-to-end headers, without framing or hop-by-hop headers.
+    /// The end-to-end headers, without framing or hop-by-hop headers.
     pub headers: HeaderMap,
     /// How the body is delimited.
     pub framing: Framing,
     /// The client's `Trailer` header.
     pub(super) trailers: Option<HeaderValue>,
-    /// The requested upgrade protocols, in the client's order. `None` for a plain request.
+    /// The requested upgrade protocols in the client's order, or `None` for a plain request.
     pub upgrade: Option<HeaderValue>,
     /// The credentials authenticate the connection rather than the request (NTLM, Negotiate).
     pub(crate) connection_auth: bool,
@@ -47,7 +47,7 @@ pub struct ServiceRequest {
     pub case: HeaderCase,
 }
 
-/// Identifies a client by the node's ID for its connection and by its forwarded addresses. The addresses distinguish
+/// The identity of a client: the node's ID for its connection, and its forwarded addresses. The addresses distinguish
 /// clients that share a load balancer's connection.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct ClientId(Vec<u8>);
@@ -62,16 +62,16 @@ impl ClientId {
         Some(ClientId(id))
     }
 
-    /// Whether the client came through a load balancer. The node appends its peer's address to the forwarded ones, so
-    /// there is more than one.
+    /// Returns whether the client came through a load balancer. The node appends its peer's address to the forwarded
+    /// ones, so there is more than one.
     pub(crate) fn via_load_balancer(&self) -> bool {
         self.0.iter().filter(|byte| matches!(byte, b' ' | b',')).count() > 1
     }
 }
 
 impl ServiceRequest {
-    /// The timeout for the response head. A gRPC deadline is left to the node, which resets the stream; a timeout
-    /// response from the agent would blame the service for the client's deadline.
+    /// Returns the timeout for the response head. A gRPC deadline is left to the node, which resets the stream; a
+    /// timeout response from the agent would blame the service for the client's deadline.
     pub fn response_timeout(&self, default: Option<Duration>) -> ResponseTimeout {
         match timeout::with(&self.headers, default) {
             ResponseTimeout::Deadline(_) => ResponseTimeout::Unlimited,
@@ -79,23 +79,26 @@ impl ServiceRequest {
         }
     }
 
-    /// `ended`: the HEADERS frame carried END_STREAM.
+    /// Parses the head of a request from a tunnel. `ended` means that its HEADERS frame carried END_STREAM.
     pub fn parse(parts: request::Parts, ended: bool) -> Result<ServiceRequest, BadFraming> {
         let request::Parts { method, uri, mut headers, .. } = parts;
         // Every request has this header. Without it, most have nothing left to strip.
         headers.remove(headers::LISTENER);
         let kinds = HeaderKinds::of(&headers);
-        // These must be read before `strip` removes them.
-        let (upgrade, client) = match kinds.contains(HeaderKind::Piko) {
-            true => (headers.remove(headers::UPGRADE), ClientId::of(&headers)),
-            false => (None, None),
-        };
+
+        // Piko's own headers must be read before `strip` removes them.
+        let mut upgrade = None;
+        let mut client = None;
+        if kinds.contains(HeaderKind::Piko) {
+            upgrade = headers.remove(headers::UPGRADE);
+            client = ClientId::of(&headers);
+        }
         let framing = match &upgrade {
             Some(protocols) => framing::of_tunnelled_upgrade(protocols, &headers)?,
             None => framing::of_stream(&headers, ended)?,
         };
-        let open = framing == Framing::Open;
-        let trailers = open.then(|| headers::announced_trailers(&headers)).flatten();
+        let trailers = if framing == Framing::Open { headers::announced_trailers(&headers) } else { None };
+
         if !kinds.are_end_to_end() {
             headers::strip(&mut headers);
         }
@@ -103,6 +106,7 @@ impl ServiceRequest {
             headers::join_cookies(&mut headers);
         }
         let connection_auth = kinds.contains(HeaderKind::Credentials) && ntlm::has_connection_auth(&headers);
+
         let uri = uri.into_parts();
         // A target with only a fragment has an empty path, which reads as `/` but would be written as nothing.
         let path = uri.path_and_query.filter(|path| path.as_str() != "/");
@@ -148,7 +152,7 @@ impl ServiceRequest {
         }
     }
 
-    /// The host that the client addressed.
+    /// Returns the host that the client addressed.
     pub fn host(&self) -> Option<&str> {
         let host = || self.headers.get(header::HOST).and_then(|host| host.to_str().ok());
         self.authority.as_ref().map(Authority::as_str).or_else(host)
@@ -169,19 +173,14 @@ impl ServiceRequest {
     /// Keeps only the upgrade protocols that the listener permits. An entry is `*`, a name (any version), or
     /// `name/version`.
     pub fn permit_upgrades(&mut self, permitted: &[String]) {
-        let permits = |protocol: &str| {
-            let name = protocol.split('/').next().unwrap_or_default();
-            permitted
-                .iter()
-                .any(|one| one == "*" || one.eq_ignore_ascii_case(name) || one.eq_ignore_ascii_case(protocol))
-        };
         let Some(requested) = self.upgrade.take() else { return };
         let requested = requested.to_str().unwrap_or_default().split(',').map(str::trim);
-        let allowed: Vec<_> = requested.filter(|protocol| permits(protocol)).collect();
+        let allowed: Vec<_> = requested.filter(|protocol| is_permitted(protocol, permitted)).collect();
         self.upgrade = HeaderValue::from_str(&allowed.join(", ")).ok().filter(|allowed| !allowed.is_empty());
     }
 
-    /// Whether the request is safe to send twice: idempotent (RFC 9110, section 9.2.2), with no body and no upgrade.
+    /// Returns whether the request is safe to send twice: idempotent (RFC 9110, section 9.2.2), with no body and no
+    /// upgrade.
     pub(crate) fn is_retryable(&self) -> bool {
         let bodyless = matches!(self.framing, Framing::Absent | Framing::Length(0));
         bodyless && self.upgrade.is_none() && self.method.is_idempotent()
@@ -190,6 +189,14 @@ impl ServiceRequest {
     /// Encodes the head for HTTP/1.1. `service` is the `Host` for a request that has none.
     pub(crate) fn http1(&self, service: &Authority) -> Vec<u8> {
         let mut head = Vec::with_capacity(TYPICAL_HEAD);
+        self.write_request_line(&mut head);
+        self.write_end_to_end_headers(&mut head, service);
+        self.write_hop_by_hop_headers(&mut head);
+        head.extend_from_slice(b"\r\n");
+        head
+    }
+
+    fn write_request_line(&self, head: &mut Vec<u8>) {
         head.extend_from_slice(self.method.as_str().as_bytes());
         head.push(b' ');
         head.extend_from_slice(self.path.path().as_bytes());
@@ -198,39 +205,44 @@ impl ServiceRequest {
             head.extend_from_slice(query.as_bytes());
         }
         head.extend_from_slice(b" HTTP/1.1\r\n");
+    }
+
+    fn write_end_to_end_headers(&self, head: &mut Vec<u8>, service: &Authority) {
         // A node never sends `Host` alongside `:authority`. If there are several, keep one, so that the service cannot
         // choose.
         let host = match &self.authority {
             Some(host) => host.as_str().as_bytes(),
             None => self.headers.get(header::HOST).map_or(service.as_str().as_bytes(), HeaderValue::as_bytes),
         };
-        self.case.write(&mut head, "host", host);
+        self.case.write(head, "host", host);
         for (name, value) in self.headers.iter().filter(|(name, _)| !matches!(**name, header::HOST)) {
-            self.case.write(&mut head, name.as_str(), value.as_bytes());
+            self.case.write(head, name.as_str(), value.as_bytes());
         }
+    }
+
+    /// Writes the framing that the agent has parsed, and its own connection headers.
+    fn write_hop_by_hop_headers(&self, head: &mut Vec<u8>) {
         match self.framing {
             Framing::Absent if expects_body(&self.method) && self.upgrade.is_none() => {
-                self.case.write(&mut head, "content-length", b"0");
+                self.case.write(head, "content-length", b"0");
             }
             Framing::Absent => {}
             Framing::Length(length) => {
-                self.case.write_name(&mut head, "content-length");
+                self.case.write_name(head, "content-length");
                 // Writing to a `Vec` cannot fail.
                 let _ = write!(head, "{length}\r\n");
             }
-            Framing::Open => self.case.write(&mut head, "transfer-encoding", b"chunked"),
+            Framing::Open => self.case.write(head, "transfer-encoding", b"chunked"),
         }
         if let Some(names) = &self.trailers {
-            self.case.write(&mut head, "trailer", names.as_bytes());
+            self.case.write(head, "trailer", names.as_bytes());
         }
         if let Some(protocols) = &self.upgrade {
-            self.case.write(&mut head, "connection", b"Upgrade");
-            self.case.write(&mut head, "upgrade", protocols.as_bytes());
+            self.case.write(head, "connection", b"Upgrade");
+            self.case.write(head, "upgrade", protocols.as_bytes());
         } else if self.is_last {
-            self.case.write(&mut head, "connection", b"close");
+            self.case.write(head, "connection", b"close");
         }
-        head.extend_from_slice(b"\r\n");
-        head
     }
 
     /// Builds the request for a service in this process: a path and `Host` as for HTTP/1.1, but no transfer coding.
@@ -261,6 +273,7 @@ impl ServiceRequest {
             headers.insert(header::CONTENT_LENGTH, length.into());
         }
         headers::keep_unindexed(&mut headers);
+
         let mut target = http::uri::Parts::default();
         target.scheme = Some(scheme.clone());
         target.authority = Some(self.authority.or(host).unwrap_or_else(|| service.clone()));
@@ -268,14 +281,23 @@ impl ServiceRequest {
         let mut request = Request::new(body);
         *request.method_mut() = self.method;
         *request.version_mut() = Version::HTTP_2;
-        // Cannot fail: scheme, authority and path are all set.
+        // This cannot fail, because the scheme, the authority and the path are all set.
         *request.uri_mut() = Uri::from_parts(target).unwrap_or_default();
         *request.headers_mut() = headers;
         request
     }
 }
 
-/// Whether a request declares its length even if that is zero (RFC 9110, section 8.6). lighttpd responds 411 otherwise.
+/// Returns whether an entry of `permitted` covers an upgrade protocol, which is `name` or `name/version`.
+fn is_permitted(protocol: &str, permitted: &[String]) -> bool {
+    let name = protocol.split('/').next().unwrap_or_default();
+    permitted
+        .iter()
+        .any(|entry| entry == "*" || entry.eq_ignore_ascii_case(name) || entry.eq_ignore_ascii_case(protocol))
+}
+
+/// Returns whether a request declares its length even if that is zero (RFC 9110, section 8.6). lighttpd responds 411
+/// otherwise.
 pub fn expects_body(method: &Method) -> bool {
     matches!(*method, Method::POST | Method::PUT | Method::PATCH)
 }

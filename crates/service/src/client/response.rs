@@ -24,7 +24,7 @@ pub struct ResponseBody(Mutex<State>);
 struct State {
     pooled: PooledConnection,
     bytes_read: u64,
-    /// Records the body for the inspector.
+    /// The observer that records the body for the inspector.
     tap: Option<Box<dyn BodyTap>>,
 }
 
@@ -103,11 +103,13 @@ pub async fn finish(pooled: PooledConnection, pool: &Pool) {
     match pooled {
         PooledConnection::Http1(conn) if conn.single_use => {}
         PooledConnection::Http1(mut conn) => {
-            if conn.is_request_sent()
-                || boxed(|| timeout(UPLOAD_DRAIN_TIMEOUT, conn.finish())).await == Ok(true)
-            {
-                pool.put(conn);
+            if !conn.is_request_sent() {
+                let finished = boxed(|| timeout(UPLOAD_DRAIN_TIMEOUT, conn.finish())).await;
+                if finished != Ok(true) {
+                    return;
+                }
             }
+            pool.put(conn);
         }
         PooledConnection::Http2(stream) => boxed(|| stream.finish(UPLOAD_DRAIN_TIMEOUT)).await,
     }

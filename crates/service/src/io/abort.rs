@@ -12,12 +12,12 @@ use tokio::net::TcpStream;
 
 use super::tls::ServiceTls;
 
-/// Resets the connection if dropped before its write side is shut down, like a tunnel stream; see
+/// A stream that resets its connection if it is dropped before its write side is shut down, like a tunnel stream; see
 /// [`set_reset_on_close`]. A Unix socket has no reset and closes normally.
 pub struct AbortOnDrop(BoxIo);
 
 impl AbortOnDrop {
-    /// Wraps a stream.
+    /// Makes a stream reset its connection on drop, until it is shut down.
     pub fn new(io: BoxIo) -> AbortOnDrop {
         if let Some(tcp) = tcp(&*io) {
             set_reset_on_close(tcp, true);

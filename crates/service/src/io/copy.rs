@@ -1,4 +1,4 @@
-//! Bidirectional copy that delivers all data and propagates how each peer ended.
+//! A bidirectional copy that delivers all data and propagates how each peer ended.
 //!
 //! | One peer | The other peer |
 //! |---|---|
@@ -35,7 +35,8 @@ pub async fn copy_bidirectional(
     let (mut from_far, mut to_far) = split(DeferredWriteError::new(far));
     let near_ended = CancellationToken::new();
     let far_ended = CancellationToken::new();
-    // Borrows the streams, since dropping one resets it.
+
+    // This future only borrows the streams, since dropping one resets it.
     let both = async {
         tokio::try_join!(
             copy_one_direction(&mut from_near, &mut to_far, &near_ended),
@@ -49,13 +50,16 @@ pub async fn copy_bidirectional(
         }
         sleep(LINGER).await;
     };
+    let abandoned = async {
+        gone.await;
+        // Data from `near` may still be in transit, and copying it ends in the error. The service may never read that
+        // data, though, so the wait is limited.
+        let _ = timeout(LINGER, near_ended.cancelled()).await;
+    };
+
     let ended = tokio::select! {
         ended = both => ended.map(drop),
-        // Data from `near` may still be in transit, and reading it ends in the error. But the service may never read
-        // it.
-        _ = async { gone.await; timeout(LINGER, near_ended.cancelled()).await } => {
-            Err(ErrorKind::ConnectionReset.into())
-        }
+        () = abandoned => Err(ErrorKind::ConnectionReset.into()),
         () = closing, if websocket => Err(ErrorKind::TimedOut.into()),
     };
     if ended.is_err() {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Discards writes after a write error, until reading reaches the end.
+/// A stream that discards writes after a write error, until reading reaches the end.
 pub(crate) struct DeferredWriteError<I> {
     io: I,
     write_failed: bool,
@@ -43,17 +43,20 @@ impl<I: Unpin> DeferredWriteError<I> {
         done: T,
         write: impl FnOnce(Pin<&mut I>, &mut Context<'_>) -> Poll<Result<T>>,
     ) -> Poll<Result<T>> {
-        let error = match self.write_failed {
-            true => ErrorKind::BrokenPipe.into(),
-            false => match write(Pin::new(&mut self.io), cx) {
+        let error = if self.write_failed {
+            ErrorKind::BrokenPipe.into()
+        } else {
+            match write(Pin::new(&mut self.io), cx) {
                 Poll::Ready(Err(error)) => error,
                 polled => return polled,
-            },
+            }
         };
+
         if self.ended {
             return Poll::Ready(Err(error));
         }
-        if !std::mem::replace(&mut self.write_failed, true) {
+        if !self.write_failed {
+            self.write_failed = true;
             self.failed = Some(error);
             // On a broken connection, nothing else may wake the reader.
             cx.waker().wake_by_ref();
@@ -69,10 +72,11 @@ impl<I: AsyncRead + Unpin> AsyncRead for DeferredWriteError<I> {
         if read.is_ok() && (out.filled().len() > before || out.remaining() == 0) {
             return Poll::Ready(read);
         }
+
         self.ended = true;
         match self.failed.take() {
             // The kernel reports a reset only once, and the write consumed it, so this read looks like a clean EOF.
-            // After a broken pipe it is one: the peer had closed before it rejected the write.
+            // After a broken pipe, the EOF really is clean: the peer had closed before it rejected the write.
             Some(error) if error.kind() != ErrorKind::BrokenPipe => Poll::Ready(Err(error)),
             _ => Poll::Ready(read),
         }

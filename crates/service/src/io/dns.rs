@@ -14,12 +14,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// Long enough for glibc to give up on its first name server (5 s) and query the second; shorter than a connect timeout.
+/// The timeout of a lookup. It is long enough for glibc to give up on its first name server (5 s) and query the second,
+/// but shorter than a connect timeout.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
-/// Distinct names in flight: half of tokio's blocking pool. `localhost` does not count, so it never queues.
+/// The maximum number of distinct names in flight, which is half of tokio's blocking pool. `localhost` does not count,
+/// so it never queues.
 const MAX_LOOKUPS: usize = 256;
 
-/// `None` while the lookup is in flight.
+/// The result of a lookup, or `None` while it is in flight.
 type Outcome = Option<io::Result<Vec<SocketAddr>>>;
 
 static SYSTEM: LazyLock<Arc<Resolver>> =
@@ -41,7 +43,8 @@ struct Resolver {
     in_flight: Mutex<HashMap<String, watch::Receiver<Outcome>>>,
 }
 
-/// An entry of [`Resolver::in_flight`]. Dropping it removes the entry, also if the runtime shuts down before the lookup runs.
+/// An entry of [`Resolver::in_flight`]. Dropping it removes the entry, also if the runtime shuts down before the lookup
+/// runs.
 struct InFlight {
     resolver: Arc<Resolver>,
     host: String,
@@ -74,6 +77,7 @@ impl Resolver {
             let hint = "check the name servers of this machine";
             return Err(io::Error::other(format!("DNS lookup of {host} timed out after {limit:?} ({hint})")));
         };
+
         let mut addrs = match &*outcome.borrow() {
             Some(Ok(addrs)) => addrs.clone(),
             Some(Err(e)) => return Err(io::Error::new(e.kind(), e.to_string())),
@@ -85,27 +89,31 @@ impl Resolver {
         Ok(addrs)
     }
 
+    /// Subscribes to the lookup of `host`, and starts one if none is in flight.
     async fn join_or_start(self: &Arc<Self>, host: &str) -> watch::Receiver<Outcome> {
         if let Some(outcome) = self.in_flight.lock().get(host) {
             return outcome.clone();
         }
-        let permit = match host.eq_ignore_ascii_case("localhost") {
-            true => None,
-            false => self.permits.clone().acquire_owned().await.ok(),
+
+        let permit = if host.eq_ignore_ascii_case("localhost") {
+            None
+        } else {
+            self.permits.clone().acquire_owned().await.ok()
         };
         let (sender, outcome) = watch::channel(None);
         {
             let mut in_flight = self.in_flight.lock();
-            // Another caller may have started it in the meantime.
+            // Another caller may have started the lookup in the meantime.
             if let Some(outcome) = in_flight.get(host) {
                 return outcome.clone();
             }
             in_flight.insert(host.to_owned(), outcome.clone());
         }
+
         let entry = InFlight { resolver: self.clone(), host: host.to_owned(), _permit: permit };
         spawn_blocking(move || {
             let result = (entry.resolver.query)(&entry.host);
-            // Removed first, so that a caller that retries starts a new lookup.
+            // The entry is removed first, so that a caller that retries starts a new lookup.
             drop(entry);
             sender.send_replace(Some(result));
         });
@@ -124,7 +132,8 @@ mod tests {
 
     const BRIEFLY: Duration = Duration::from_millis(1);
 
-    /// A resolver on which names under `.dead` block until the sender is dropped, and the names it was queried for.
+    /// Returns a resolver on which names under `.dead` block until the sender is dropped, and the names it was queried
+    /// for.
     fn resolver(max_lookups: usize) -> (Arc<Resolver>, mpsc::Sender<()>, mpsc::Receiver<String>) {
         let (release, blocked) = mpsc::channel();
         let (log, queries) = mpsc::channel();

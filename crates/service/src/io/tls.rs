@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-/// Maps an unexpected EOF to a clean one.
+/// A TLS stream that maps an unexpected EOF to a clean one.
 pub(crate) struct ServiceTls(pub(crate) TlsStream<TcpStream>);
 
 impl AsyncRead for ServiceTls {

@@ -14,21 +14,21 @@ use crate::client::request::ServiceRequest;
 /// The direction of a body.
 #[derive(Debug, Clone, Copy)]
 pub enum Direction {
-    /// To the service.
+    /// The body goes to the service.
     Up,
-    /// To the client.
+    /// The body goes to the client.
     Down,
 }
 
 /// The settings and observers of one request. The defaults limit, change and record nothing.
 pub trait RequestContext {
-    /// The endpoint, for logs.
+    /// Returns the endpoint, for logs.
     fn endpoint(&self) -> &EndpointId;
 
-    /// The connection that carries the response.
+    /// Returns the connection that carries the response.
     fn windows(&self) -> &Arc<Windows>;
 
-    /// The time limit for the response head.
+    /// Returns the time limit for the response head.
     fn timeout(&self) -> Option<Duration> {
         None
     }
@@ -41,7 +41,7 @@ pub trait RequestContext {
         Body::streaming(body)
     }
 
-    /// An observer for the response body, or for either direction of an upgrade.
+    /// Returns an observer for the response body, or for either direction of an upgrade.
     fn tap(&self, _: Direction) -> Option<Box<dyn BodyTap>> {
         None
     }
@@ -52,7 +52,7 @@ pub trait RequestContext {
     /// Observes the response head that the client gets.
     fn record_response(&self, _: StatusCode, _: &HeaderMap) {}
 
-    /// The response headers selected for the access log.
+    /// Returns the response headers selected for the access log.
     fn logged_headers(&self, _: &HeaderMap) -> Option<String> {
         None
     }

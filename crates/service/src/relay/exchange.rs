@@ -1,4 +1,4 @@
-//! Steps shared by plain and upgrade requests: waiting for the response head and forwarding the response.
+//! The steps that plain and upgrade requests share: waiting for the response head and forwarding the response.
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -34,20 +34,20 @@ pub struct ResponseSummary {
     pub status: StatusCode,
     /// The response headers selected for the access log.
     pub response_headers: Option<String>,
-    /// `None` if the service did not respond.
+    /// The bytes transferred, or `None` if the service did not respond.
     pub bytes: Option<ByteCounts>,
-    /// When the service's response head arrived.
+    /// The time when the service's response head arrived.
     pub first_byte_at: Option<Instant>,
     /// The failure that truncated the response body.
     pub truncated: Option<AgentFailure>,
 }
 
-/// Bytes transferred in bodies or on an upgraded connection.
+/// The bytes transferred in bodies or on an upgraded connection.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ByteCounts {
-    /// To the service.
+    /// The number of bytes sent to the service.
     pub up: u64,
-    /// From the service.
+    /// The number of bytes received from the service.
     pub down: u64,
 }
 
@@ -57,8 +57,8 @@ impl From<StatusCode> for ResponseSummary {
     }
 }
 
-/// Sends the request and waits for the response head, a timeout, or a client disconnect. Forwards informational
-/// responses as they arrive.
+/// Sends the request and waits for the response head, a timeout, or a client disconnect. Informational responses are
+/// forwarded as they arrive.
 pub(super) async fn await_response(
     pool: &Pool,
     (head, body): (Box<ServiceRequest>, Body),
@@ -66,16 +66,19 @@ pub(super) async fn await_response(
     response_timeout: ResponseTimeout,
     progress: &Progress,
 ) -> Result<ServiceResponse, NoResponse> {
-    // Both users run in this task, so the lock is never contended.
+    // The callback and the poll below both run in this task, so the lock is never contended.
     let client = Mutex::new(Client { respond, informational: 0 });
     let on_informational = |status, headers| client.lock().send_informational(status, headers);
-    // Pinned before wrapping, or each wrapper would store the future twice.
+
+    // Each future is pinned before it is wrapped, or its wrapper would store it twice.
     let sending = pin!(pool.send(&head, body, &on_informational));
     let sending = pin!(progress.with(response_timeout, sending));
     let mut sending = pin!(activity::unless_abandoned(&head.method, sending));
     poll_fn(|cx| match sending.as_mut().poll(cx) {
         Poll::Ready(Some(Some(result))) => Poll::Ready(result),
+        // The response timeout has expired.
         Poll::Ready(Some(None)) => Poll::Ready(Err(connect::timed_out().into())),
+        // A shutdown has stopped waiting for this request.
         Poll::Ready(None) => Poll::Ready(Err(AgentFailure::Draining.into())),
         Poll::Pending => client.lock().respond.poll_reset(cx).map(|_| Err(NoResponse::ClientGone)),
     })
@@ -90,8 +93,8 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Drops 100, because the node handles `Expect` itself, and 101, which HTTP/2 does not support (RFC 9113, section
-    /// 8.6). Hints are optional, so those beyond the limits are dropped too.
+    /// Forwards an informational response. It drops 100, because the node handles `Expect` itself, and 101, which
+    /// HTTP/2 does not support (RFC 9113, section 8.6). Hints are optional, so those beyond the limits are dropped too.
     fn send_informational(&mut self, status: StatusCode, mut headers: HeaderMap) {
         if matches!(status, StatusCode::CONTINUE | StatusCode::SWITCHING_PROTOCOLS)
             || self.informational == limits::MAX_INFORMATIONAL
@@ -99,19 +102,20 @@ impl Client<'_> {
         {
             return;
         }
+
         self.informational += 1;
         headers::strip(&mut headers);
         let mut head = Response::new(());
         *head.status_mut() = status;
         *head.version_mut() = Version::HTTP_2;
         *head.headers_mut() = headers;
-        // Fails only on a reset stream, which the caller detects separately.
+        // Sending fails only on a reset stream, which the caller detects separately.
         let _ = self.respond.send_informational(head);
     }
 }
 
-/// Runs `responding`, and adds the upload's size to its summary. Gives up if the service, having responded with `status`,
-/// stops reading the upload.
+/// Runs `responding`, and adds the upload's size to its summary. Gives up if the service, having responded with
+/// `status`, stops reading the upload.
 pub async fn respond_during_upload(
     responding: Pin<&mut impl Future<Output = Result<ResponseSummary, NoResponse>>>,
     status: StatusCode,
@@ -144,6 +148,7 @@ pub(super) async fn forward_response(
     activity::mark_if_subscription(method, &parts.headers);
     let end = *method == Method::HEAD || pooled.is_end_stream();
     let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
+
     let mut sent = Ok(());
     let mut bytes = ByteCounts::default();
     let mut truncated = None;
@@ -152,12 +157,16 @@ pub(super) async fn forward_response(
         sent = body.forward(Sender::new(stream, ctx.windows().clone())).await;
         (pooled, bytes.down) = body.into_parts();
     }
+
     match sent {
         Ok(()) => response::finish(pooled, pool).await,
         Err(error) => {
             debug!(endpoint = %ctx.endpoint(), ?error, "response truncated");
-            if let SendBodyError::Source(error) = error {
-                truncated = is_open(respond).await.then(|| classify_body(&error));
+            // If the client has left, the service is not to blame.
+            if let SendBodyError::Source(error) = error
+                && is_open(respond).await
+            {
+                truncated = Some(classify_body(&error));
             }
         }
     }
@@ -179,7 +188,8 @@ pub fn send_head(
     if !end {
         ctx.windows().allow_move(head.headers_mut());
     }
-    Ok((respond.send_response(head, end).map_err(|_| NoResponse::ClientGone)?, logged))
+    let stream = respond.send_response(head, end).map_err(|_| NoResponse::ClientGone)?;
+    Ok((stream, logged))
 }
 
 /// Rejects response headers that are too large for the tunnel.
@@ -191,8 +201,8 @@ pub(super) fn check_size(headers: &HeaderMap) -> Result<(), AgentFailure> {
     Ok(())
 }
 
-/// Whether the client's stream is still open. Call only after the response has started: h2 then reports an open stream
-/// as an error.
+/// Returns whether the client's stream is still open. Call only after the response has started: h2 then reports an open
+/// stream as an error.
 pub async fn is_open(respond: &mut SendResponse<Bytes>) -> bool {
     let polled = poll_fn(|cx| Poll::Ready(respond.poll_reset(cx))).await;
     matches!(polled, Poll::Ready(Err(e)) if !e.is_io())

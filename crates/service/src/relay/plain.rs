@@ -34,26 +34,28 @@ pub async fn serve(
     let stalled = stream.stalled();
     let (body, progress) = upload(stream, head.framing, &ctx);
     let progress = progress.unwrap_or_default();
+
     let (ResponseHead { mut parts, challenge }, mut pooled) =
         await_response(pool, (head, body), respond, response_timeout, &progress).await?;
     if parts.status == StatusCode::SWITCHING_PROTOCOLS {
         // Returning drops the connection.
         return Err(AgentFailure::UnexpectedUpgrade.into());
     }
-    match challenge {
+    let is_continued = challenge == Some(AuthChallenge::Continued);
+    if pooled.is_pinned() {
         // A load balancer may reuse its connection for another client with the same address, so authentication through
         // one lasts for a single request, as in IIS.
-        challenge
-            if via_load_balancer && pooled.is_pinned() && challenge != Some(AuthChallenge::Continued) =>
-        {
-            pooled.close_after()
+        if via_load_balancer && !is_continued {
+            pooled.close_after();
         }
-        None => {}
-        // The connection is pinned to this client.
-        Some(_) if pooled.is_pinned() => {}
-        Some(AuthChallenge::Continued) if connection_auth => return Err(AgentFailure::ConnectionAuth.into()),
-        Some(_) => pooled.close_after(),
+    } else if is_continued && connection_auth {
+        // The login could continue only on this connection, and nothing leads the client's next request back to it.
+        return Err(AgentFailure::ConnectionAuth.into());
+    } else if challenge.is_some() {
+        // The service may attribute later requests on this connection to this client's user.
+        pooled.close_after();
     }
+
     ctx.rewrite_response(&mut parts.headers);
     let status = parts.status;
     let responding = pin!(forward_response(parts, respond, &ctx, (&method, pooled, pool)));

@@ -1,4 +1,4 @@
-//! TCP connections.
+//! The relay of a CONNECT stream to a TCP service.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -23,7 +23,7 @@ use crate::client::error::{AgentFailure, NoResponse};
 use crate::io::abort::AbortOnDrop;
 use crate::io::copy::copy_bidirectional;
 
-/// Whether a CONNECT stream carries datagrams.
+/// Returns whether a CONNECT stream carries datagrams.
 pub fn is_udp_flow(request: &Request<Receiver>) -> bool {
     request.headers().get(headers::UPGRADE).is_some_and(|kind| kind == headers::UDP_FRAMING)
 }
@@ -53,29 +53,32 @@ pub async fn copy(
     let down = AtomicU64::new(0);
     let service_io = InspectReader::new(AbortOnDrop::new(service_io), |data| count(&down, data));
     let service_io = InspectWriter::new(service_io, |data| count(&up, data));
+
     let is_websocket = request.headers().contains_key(headers::UPGRADE);
     let (head, body) = request.into_parts();
     if let Ok(send) = respond.send_response(opened(&head.headers), false) {
         let client_io = TunnelStream::new(send, body, Bytes::new());
         let gone = client_io.reset();
-        let client_io: BoxIo = match is_websocket {
+        let client_io: BoxIo = if is_websocket {
             // The client connected over WebSocket, so its bytes are framed as messages.
-            true => Box::new(websocket::server(client_io).await.negotiated(&head.headers)),
-            false => Box::new(client_io),
+            Box::new(websocket::server(client_io).await.negotiated(&head.headers))
+        } else {
+            Box::new(client_io)
         };
-        // Logged only at debug level: both peers have seen how the connection ended.
+
         let ended = tokio::select! {
             biased;
             ended = copy_bidirectional(client_io, service_io, gone, false) => ended,
             () = abort => Err(std::io::ErrorKind::ConnectionAborted.into()),
         };
+        // The debug level is enough, because both peers have seen how the connection ended.
         debug!(%endpoint, ?ended, "connection ended");
     }
     ByteCounts { up: up.load(Relaxed), down: down.load(Relaxed) }
 }
 
-/// Builds the response that opens the connection. Accepts the half-close WebSocket subprotocol if the client offered
-/// it.
+/// Builds the response that opens the connection. It accepts the half-close WebSocket subprotocol if the client offered
+/// that.
 fn opened(request_headers: &HeaderMap) -> Response<()> {
     let mut response = Response::new(());
     if lists(request_headers, SEC_WEBSOCKET_PROTOCOL, WS_TCP_PROTOCOL) {

@@ -4,8 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
+use h2::SendStream;
 use h2::server::SendResponse;
-use http::{Response, StatusCode, Version, header};
+use http::{HeaderValue, Response, StatusCode, Version, header, response};
 use piko_tunnel::stream::byte_stream::TunnelStream;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
@@ -52,11 +53,12 @@ pub async fn serve(
     pool: &Pool,
 ) -> Result<ResponseSummary, NoResponse> {
     let (body, unread) = body_before_upgrade(&mut stream, head.framing).await?;
-    let before = body.len() as u64;
+    let body_length = body.len() as u64;
     ctx.permit_upgrades(&mut head);
     if let Some(tap) = ctx.tap(Direction::Up) {
         tap.on_data(&body);
     }
+
     let method = head.method.clone();
     let requested = head.upgrade.clone();
     let response_timeout = head.response_timeout(ctx.timeout());
@@ -69,9 +71,10 @@ pub async fn serve(
             pooled.close_after();
         }
         let passed = forward_response(parts, respond, &ctx, (&method, pooled, pool)).await?;
-        let counted = |bytes: ByteCounts| ByteCounts { up: before, ..bytes };
+        let counted = |bytes: ByteCounts| ByteCounts { up: body_length, ..bytes };
         return Ok(ResponseSummary { bytes: passed.bytes.map(counted), ..passed });
     }
+
     let first_byte_at = Some(Instant::now());
     let Some(requested) = requested else { return Err(AgentFailure::UnexpectedUpgrade.into()) };
     let PooledConnection::Http1(conn) = pooled else {
@@ -81,14 +84,8 @@ pub async fn serve(
     let protocol = parts.headers.remove(header::UPGRADE).unwrap_or_else(|| requested.clone());
     let service_io = timeout(LINGER, conn.upgraded()).await.map_err(|_| AgentFailure::BadResponse)?;
     let service_io = service_io.map_err(|_| NoResponse::ClientGone)?;
-    headers::strip(&mut parts.headers);
-    check_size(&parts.headers)?;
-    ctx.record_response(parts.status, &parts.headers);
-    parts.status = StatusCode::OK;
-    parts.version = Version::HTTP_2;
-    parts.headers.insert(headers::UPGRADED, protocol);
-    let sent = respond.send_response(Response::from_parts(parts, ()), false);
-    let send = sent.map_err(|_| NoResponse::ClientGone)?;
+    let send = send_upgraded(parts, protocol, respond, &ctx)?;
+
     let websocket = headers::has_token(&requested, "websocket");
     let client_io = TunnelStream::new(send, stream, unread);
     let gone = client_io.reset();
@@ -96,10 +93,28 @@ pub async fn serve(
     let down = AtomicU64::new(0);
     let client_io = InspectReader::new(client_io, observer(&up, ctx.tap(Direction::Up)));
     let service_io = InspectReader::new(service_io, observer(&down, ctx.tap(Direction::Down)));
-    // Not a request failure: both peers have seen how the connection ended.
+    // An error is not a failure of the request, because both peers have seen how the connection ended.
     let _ = copy_bidirectional(client_io, service_io, gone, websocket).await;
-    let bytes = Some(ByteCounts { up: before + up.into_inner(), down: down.into_inner() });
+    let bytes = Some(ByteCounts { up: body_length + up.into_inner(), down: down.into_inner() });
     Ok(ResponseSummary { bytes, first_byte_at, ..StatusCode::SWITCHING_PROTOCOLS.into() })
+}
+
+/// Forwards the service's 101 as a 200 that names the new protocol, since HTTP/2 has no 101. Returns the stream for the
+/// bytes that follow.
+fn send_upgraded(
+    mut parts: response::Parts,
+    protocol: HeaderValue,
+    respond: &mut SendResponse<Bytes>,
+    ctx: &impl RequestContext,
+) -> Result<SendStream<Bytes>, NoResponse> {
+    headers::strip(&mut parts.headers);
+    check_size(&parts.headers)?;
+    ctx.record_response(parts.status, &parts.headers);
+
+    parts.status = StatusCode::OK;
+    parts.version = Version::HTTP_2;
+    parts.headers.insert(headers::UPGRADED, protocol);
+    respond.send_response(Response::from_parts(parts, ()), false).map_err(|_| NoResponse::ClientGone)
 }
 
 /// Returns a callback that counts bytes and passes them to the tap.

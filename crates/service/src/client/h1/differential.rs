@@ -1,4 +1,4 @@
-//! Differential test of the HTTP/1 client against hyper's, on mutations of the fuzz seeds.
+//! A differential test of the HTTP/1 client against hyper's, on mutations of the fuzz seeds.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -53,6 +53,7 @@ fn read_with_hyper(method: &Method, input: &[u8]) -> Option<ReadResponse> {
     })
 }
 
+/// Returns the headers that hyper reads once `Transfer-Encoding` has been renamed.
 fn headers_without_coding(input: &[u8]) -> HeaderMap {
     const NAME: &[u8] = b"transfer-encoding";
     let mut renamed = input.to_vec();

@@ -1,5 +1,8 @@
 //! An HTTP/1.1 connection to a service. It has no task of its own: the request that uses it drives both directions,
 //! which avoids channels and waking another task.
+//!
+//! Start with [`H1Connection::exchange`]. It sends the request with `writer` and reads the response head with `parser`,
+//! both on the buffered stream in `transport`.
 
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
@@ -40,13 +43,14 @@ pub struct H1Connection {
     response: Decoder,
     /// The service keeps the connection open after the current response.
     persistent: bool,
-    /// It has been idle, so any input before the request is unsolicited.
+    /// The connection has been idle, so any input before the request is unsolicited.
     is_reused: bool,
-    /// Must not be reused: an upgrade was attempted, it is authenticated, or its framing is ambiguous.
+    /// The connection must not be reused, for example because an upgrade was attempted, it is authenticated, or its
+    /// framing is ambiguous.
     pub(crate) single_use: bool,
     /// The idle timeout that the service announced in `Keep-Alive`.
     pub(crate) keep_alive: Option<Duration>,
-    /// Pins the connection to one client, because it may be authenticated.
+    /// The guard that pins the connection to one client, because it may be authenticated.
     pub(crate) pin_guard: Option<PinGuard<H1Connection>>,
 }
 
@@ -76,7 +80,7 @@ impl H1Connection {
         let mut parser = HeadParser::default();
         poll_fn(move |cx| {
             if let Some(body) = unsent.take() {
-                // Costs no system call on a socket that has been silent since the last response.
+                // This check costs no system call on a socket that has been silent since the last response.
                 if self.is_reused && self.io.poll_unexpected(cx).is_ready() {
                     return Poll::Ready(Err(ExchangeError::Unsent(body)));
                 }
@@ -86,28 +90,40 @@ impl H1Connection {
             if let Poll::Ready(Err(UploadAborted)) = self.poll_upload(cx) {
                 return Poll::Ready(Err(ExchangeError::Failed(NoResponse::ClientGone)));
             }
-            // Yields when the connection's poll budget is spent.
-            loop {
-                if !self.io.read.is_empty()
-                    && let Some(head) = parser.take(&mut self.io.read)?
-                {
-                    let status = head.parts.status;
-                    if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
-                        return Poll::Ready(Ok(self.begin_response(head, &request.method)?));
-                    }
-                    on_informational(status, head.parts.headers);
-                } else if let end @ (Ok(0) | Err(_)) = ready!(self.io.poll_fill(cx, u64::MAX)) {
-                    debug!(error = end.err().map(tracing::field::display), "service closed the connection");
-                    // Line breaks may be left over from the previous response.
-                    let has_begun = self.io.read.iter().any(|byte| !b"\r\n".contains(byte));
-                    return Poll::Ready(Err(if has_begun {
-                        AgentFailure::Closed.into()
-                    } else {
-                        ExchangeError::ClosedEarly
-                    }));
-                }
-            }
+            self.poll_head(cx, &mut parser, &request.method, on_informational)
         })
+    }
+
+    /// Polls for the final response head or a 101, passing other informational responses to `on_informational`.
+    fn poll_head(
+        &mut self,
+        cx: &mut Context<'_>,
+        parser: &mut HeadParser,
+        method: &Method,
+        on_informational: OnInformational<'_>,
+    ) -> Poll<Result<ResponseHead, ExchangeError>> {
+        // The loop yields when the connection's poll budget is spent.
+        loop {
+            if !self.io.read.is_empty()
+                && let Some(head) = parser.take(&mut self.io.read)?
+            {
+                let status = head.parts.status;
+                if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
+                    return Poll::Ready(Ok(self.begin_response(head, method)?));
+                }
+                on_informational(status, head.parts.headers);
+                continue;
+            }
+
+            let read = ready!(self.io.poll_fill(cx, u64::MAX));
+            if matches!(read, Ok(0) | Err(_)) {
+                debug!(error = read.err().map(tracing::field::display), "service closed the connection");
+                // Line breaks may be left over from the previous response.
+                let has_begun = self.io.read.iter().any(|byte| !b"\r\n".contains(byte));
+                let error = if has_begun { AgentFailure::Closed.into() } else { ExchangeError::ClosedEarly };
+                return Poll::Ready(Err(error));
+            }
+        }
     }
 
     /// Determines how the body ends (RFC 9112, section 6.3), and normalizes the head.
@@ -120,8 +136,10 @@ impl H1Connection {
             self.single_use = true;
             return Ok(ResponseHead { parts, challenge });
         }
+
         let length = normalize_classified(&mut parts, kinds, coding)?;
-        self.single_use |= coding == Coding::Identity || coding == Coding::Chunked && length.is_some();
+        let is_ambiguous = coding == Coding::Identity || (coding == Coding::Chunked && length.is_some());
+        self.single_use |= is_ambiguous;
         let bodyless = method == Method::HEAD
             || matches!(parts.status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
         self.response = match (coding, length) {
@@ -140,7 +158,7 @@ impl H1Connection {
         Ok(ResponseHead { parts, challenge })
     }
 
-    /// Drives the upload. Ready once the request is sent.
+    /// Drives the upload, and is ready once the request is sent.
     pub(crate) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
         self.request.poll(cx, &mut self.io)
     }
@@ -164,17 +182,7 @@ impl H1Connection {
                 }
                 Some(Chunk::End) => return Poll::Ready(None),
                 None => {
-                    // One byte more than the body reveals whether anything follows it.
-                    let limit = if let Decoder::Length(left) = self.response {
-                        left.saturating_add(1)
-                    } else {
-                        u64::MAX
-                    };
-                    match (ready!(self.io.poll_fill(cx, limit))?, &self.response) {
-                        (0, Decoder::Raw) => self.response = Decoder::Done,
-                        (0, _) => return Poll::Ready(Some(Err(io::ErrorKind::UnexpectedEof.into()))),
-                        _ => {}
-                    }
+                    ready!(self.poll_more_body(cx))?;
                     continue;
                 }
             };
@@ -183,7 +191,24 @@ impl H1Connection {
         }
     }
 
-    /// Whether the whole response has been read.
+    /// Reads more of the response body. EOF ends a body without framing, and truncates any other.
+    fn poll_more_body(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let limit = match self.response {
+            // One byte more than the body reveals whether anything follows it.
+            Decoder::Length(left) => left.saturating_add(1),
+            _ => u64::MAX,
+        };
+        let read = ready!(self.io.poll_fill(cx, limit))?;
+        if read == 0 {
+            if !matches!(self.response, Decoder::Raw) {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
+            self.response = Decoder::Done;
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns whether the whole response has been read.
     pub(crate) fn is_end_stream(&self) -> bool {
         self.response.is_done()
     }
@@ -203,18 +228,18 @@ impl H1Connection {
 
     /// Waits up to `time` for the service to close this idle connection.
     pub(crate) async fn wait_for_close(&mut self, time: Duration) {
-        // If it closed, the next exchange finds that again and returns its request unsent.
+        // If the service has closed it, the next exchange finds that again and returns its request unsent.
         let _ = timeout(time, poll_fn(|cx| self.io.poll_unexpected(cx))).await;
     }
 
     /// Prepares the connection for another request. Returns false if it cannot take one.
     pub(crate) fn make_idle(&mut self) -> bool {
         self.is_reused = true;
-        self.persistent
-            && !self.single_use
-            && self.request.is_done()
-            && self.response.is_done()
-            && self.io.reset()
+        let is_complete = self.request.is_done() && self.response.is_done();
+        if !self.persistent || self.single_use || !is_complete {
+            return false;
+        }
+        self.io.reset()
     }
 
     /// Returns the underlying stream after a 101, once the request is sent.

@@ -1,6 +1,7 @@
-//! Parser for HTTP/1 response heads (RFC 9112, sections 4 and 5).
+//! The parser for HTTP/1 response heads (RFC 9112, sections 4 and 5).
 //!
-//! It skips invalid header lines, as NGINX does, and accepts a bare LF and obsolete line folding (sections 2.2 and 5.2).
+//! It skips invalid header lines, as NGINX does, and accepts a bare LF and obsolete line folding (sections 2.2 and
+//! 5.2).
 
 use std::mem::MaybeUninit;
 use std::time::Duration;
@@ -30,7 +31,7 @@ pub(super) struct ParsedHead {
     pub(super) idle_timeout: Option<Duration>,
 }
 
-/// Incremental parser state.
+/// The state of the incremental parser.
 #[derive(Default)]
 pub(super) struct HeadParser {
     /// The length of the input that was last found incomplete.
@@ -43,6 +44,7 @@ impl HeadParser {
         // Parsing again after every read would take quadratic time.
         if self.scanned == 0 || has_empty_line(&read[self.scanned.saturating_sub(2)..]) {
             let parsed = match parse(read, &mut [MaybeUninit::uninit(); STACK_HEADERS]) {
+                // The head may only have more headers than fit on the stack.
                 Err(AgentFailure::ResponseHeaders) => {
                     parse(read, &mut vec![MaybeUninit::uninit(); MAX_HEADERS])
                 }
@@ -54,6 +56,7 @@ impl HeadParser {
                 return Ok(Some(head));
             }
         }
+
         self.scanned = read.len();
         if read.len() < MAX_BUFFER { Ok(None) } else { Err(AgentFailure::ResponseHeaders) }
     }
@@ -81,18 +84,24 @@ fn parse<'a>(
         Err(_) if is_tls(input) => return Err(AgentFailure::SpeaksTls),
         Err(error) => return Err(bad_response(error)),
     };
+    Ok(Some((convert(&parsed, &input[..length])?, length)))
+}
+
+/// Converts a complete head from httparse's form, which borrows from `input`.
+fn convert(parsed: &httparse::Response<'_, '_>, input: &[u8]) -> Result<ParsedHead, AgentFailure> {
     let (mut parts, ()) = Response::new(()).into_parts();
     parts.status = StatusCode::from_u16(parsed.code.unwrap_or_default()).map_err(bad_response)?;
     parts.version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
     parts.headers = HeaderMap::with_capacity(parsed.headers.len());
+
     // The values share one copy of the head. HPACK retains some, which must not pin a body's buffer.
-    let shared = Bytes::copy_from_slice(&input[..length]);
+    let shared = Bytes::copy_from_slice(input);
     let mut kinds = HeaderKinds::default();
     let mut coding = Coding::Absent;
     let mut close = false;
     let mut keep_alive = false;
     let mut idle_timeout = None;
-    for Header { name, value } in parsed.headers {
+    for &Header { name, value } in parsed.headers.iter() {
         // httparse has checked the characters, but not the length.
         let name = HeaderName::from_bytes(name.as_bytes()).map_err(|_| AgentFailure::ResponseHeaders)?;
         let kind = HeaderKind::of(&name);
@@ -114,11 +123,13 @@ fn parse<'a>(
             }
         }
     }
+
     let persistent = !close && (keep_alive || parts.version == Version::HTTP_11);
-    Ok(Some((ParsedHead { parts, kinds, coding, persistent, idle_timeout }, length)))
+    Ok(ParsedHead { parts, kinds, coding, persistent, idle_timeout })
 }
 
-/// Converts a value, given as `shared` and `raw`. Each line break of a folded value becomes a space.
+/// Converts a header value, of which `shared` and `raw` hold the same bytes. Each line break of a folded value becomes
+/// a space.
 fn header_value(shared: Bytes, raw: &[u8]) -> Result<HeaderValue, AgentFailure> {
     HeaderValue::from_maybe_shared(shared).or_else(|_| {
         let lines: Vec<_> = raw.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
@@ -128,11 +139,15 @@ fn header_value(shared: Bytes, raw: &[u8]) -> Result<HeaderValue, AgentFailure> 
 
 /// Parses the idle timeout from a `Keep-Alive` value such as `timeout=5`.
 fn timeout_parameter(value: &[u8]) -> Option<Duration> {
-    let seconds = std::str::from_utf8(value).ok()?.split(',').find_map(|param| {
-        let (name, value) = param.split_once('=')?;
-        name.trim().eq_ignore_ascii_case("timeout").then(|| value.trim().parse::<u32>().ok())?
-    })?;
-    Some(Duration::from_secs(seconds.into()))
+    for parameter in std::str::from_utf8(value).ok()?.split(',') {
+        if let Some((name, value)) = parameter.split_once('=')
+            && name.trim().eq_ignore_ascii_case("timeout")
+            && let Ok(seconds) = value.trim().parse::<u32>()
+        {
+            return Some(Duration::from_secs(seconds.into()));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::io::abort::{AbortOnDrop, tcp};
 use crate::io::deferred_write_error::DeferredWriteError;
 use crate::limits::MAX_BUFFER;
 
-/// Stack buffer size, in bytes: one TLS record.
+/// The size of the stack buffer in bytes, which holds one TLS record.
 const STACK_BUFFER: usize = 16 << 10;
 /// Reads of at least this size are full segments, which do not make the sender wait for an ACK.
 const FULL_SEGMENT: usize = 1400;
@@ -30,10 +30,10 @@ const LARGE_READ: usize = 32 << 10;
 
 pub(super) struct Transport {
     io: DeferredWriteError<BoxIo>,
-    /// Bytes read but not yet consumed.
+    /// The bytes that have been read but not yet consumed.
     pub(super) read: BytesMut,
-    /// The size of the next read. It follows the previous one, because a chunk pins the buffer that it was read into. It
-    /// carries over to the next response, so that a series of large ones each arrive with their head in one read.
+    /// The size of the next read. It follows the previous one, because a chunk pins the buffer that it was read into.
+    /// It carries over to the next response, so that a series of large ones each arrive with their head in one read.
     read_size: usize,
     /// A small segment arrived, and nothing has acknowledged it since.
     pub(super) ack_pending: bool,
@@ -53,7 +53,8 @@ impl Transport {
     /// Reads more of a response, at most `limit` bytes if the read is large. Returns 0 at EOF.
     pub(super) fn poll_fill(&mut self, cx: &mut Context<'_>, limit: u64) -> Poll<io::Result<usize>> {
         let polled = self.poll_read(cx, limit);
-        if polled.is_pending() && std::mem::take(&mut self.ack_pending) {
+        if polled.is_pending() && self.ack_pending {
+            self.ack_pending = false;
             #[cfg(target_os = "linux")]
             if let Some(tcp) = tcp(&**self.io.get_ref()) {
                 // On failure, the rest arrives 40 ms later.
@@ -63,7 +64,7 @@ impl Transport {
         polled
     }
 
-    /// Ready if the service sends anything or closes, while no response is expected.
+    /// Polls for any data or a close from the service, while no response is expected.
     pub(super) fn poll_unexpected(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         if self.read.is_empty() { self.poll_read(cx, 0).map(drop) } else { Poll::Ready(()) }
     }
@@ -73,10 +74,11 @@ impl Transport {
         let polled = if size == STACK_BUFFER {
             let mut buffer = [MaybeUninit::uninit(); STACK_BUFFER];
             let mut buffer = ReadBuf::uninit(&mut buffer);
-            Pin::new(&mut self.io).poll_read(cx, &mut buffer).map_ok(|()| {
+            let polled = Pin::new(&mut self.io).poll_read(cx, &mut buffer);
+            if let Poll::Ready(Ok(())) = polled {
                 self.read.extend_from_slice(buffer.filled());
-                buffer.filled().len()
-            })
+            }
+            polled.map_ok(|()| buffer.filled().len())
         } else {
             self.read.reserve(size);
             poll_read_buf(Pin::new(&mut self.io), cx, &mut (&mut self.read).limit(size))
@@ -84,6 +86,7 @@ impl Transport {
         if self.read.is_empty() {
             self.read = BytesMut::new();
         }
+
         let bytes = ready!(polled)?;
         // If the buffer was filled, more is probably waiting.
         self.read_size = if bytes == size { MAX_BUFFER } else { MAX_BUFFER.min(2 * bytes) };
@@ -94,7 +97,7 @@ impl Transport {
         Poll::Ready(Ok(bytes))
     }
 
-    /// Writes some of `data`, which must not be empty. After an error, discards everything as if it were written.
+    /// Writes some of `data`, which must not be empty. After an error, it discards everything as if it were written.
     pub(super) fn poll_write(&mut self, cx: &mut Context<'_>, data: &[IoSlice<'_>]) -> Poll<usize> {
         self.ack_pending = false;
         let io = Pin::new(&mut self.io);
@@ -111,12 +114,15 @@ impl Transport {
     }
 
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        Pin::new(&mut self.io).poll_flush(cx).map(|flushed| self.write_closed |= flushed.is_err())
+        let flushed = ready!(Pin::new(&mut self.io).poll_flush(cx));
+        self.write_closed |= flushed.is_err();
+        Poll::Ready(())
     }
 
     /// Ends an exchange and frees the buffer. Returns false if a write failed, or if bytes followed the response.
     pub(super) fn reset(&mut self) -> bool {
-        std::mem::take(&mut self.read).is_empty() && !self.write_closed && !self.io.write_failed()
+        let unread = std::mem::take(&mut self.read);
+        unread.is_empty() && !self.write_closed && !self.io.write_failed()
     }
 
     /// Returns the stream after a 101, including any data that the service sent right after it.
@@ -150,7 +156,7 @@ mod tests {
     async fn download_from_a_local_service_caps_the_receive_buffer() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        // Simulates autotuning, whose timing is up to the kernel.
+        // This simulates autotuning, whose timing is up to the kernel.
         socket.set_recv_buffer_size(200 << 10).unwrap();
         let mut near =
             Transport::new(Box::new(socket.connect(listener.local_addr().unwrap()).await.unwrap()));

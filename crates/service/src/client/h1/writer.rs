@@ -1,4 +1,5 @@
-//! The sending half of an HTTP/1.1 exchange: the request head, and the body in its framing (RFC 9112, sections 6 and 7).
+//! The sending half of an HTTP/1.1 exchange: the request head, and the body in its framing (RFC 9112, sections 6 and
+//! 7).
 
 use std::io::{IoSlice, Write as _};
 use std::pin::Pin;
@@ -40,7 +41,7 @@ pub(super) struct RequestWriter {
 }
 
 impl RequestWriter {
-    /// `encoded` is the head of `request`.
+    /// Starts sending `request`, whose head is already `encoded`.
     pub(super) fn new(encoded: Vec<u8>, request: &ServiceRequest, body: Body) -> RequestWriter {
         let framing = request.framing;
         let announced = request.trailers.clone();
@@ -66,13 +67,13 @@ impl RequestWriter {
         self.written < self.copied.len() || !self.large.is_empty() || !self.suffix.is_empty()
     }
 
-    /// Sends what is available. Ready once the whole request is sent, or discarded after a write error.
+    /// Sends what is available, and is ready once the whole request is sent, or discarded after a write error.
     pub(super) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         io: &mut Transport,
     ) -> Poll<Result<(), UploadAborted>> {
-        // Bounded by the stream's window, and yields when the connection's poll budget is spent.
+        // The loop is bounded by the stream's window, and yields when the connection's poll budget is spent.
         while !self.is_done() {
             if self.written == 0 && self.large.is_empty() && self.suffix.is_empty() {
                 self.gather(cx)?;
@@ -108,6 +109,7 @@ impl RequestWriter {
         Ok(())
     }
 
+    /// Adds one chunk of the body to the next write, in its framing.
     fn push(&mut self, data: Bytes) -> Result<(), UploadAborted> {
         let suffix: &[u8] = if let Framing::Length(left) = &mut self.framing {
             // The service would read any excess as another request.
@@ -130,9 +132,11 @@ impl RequestWriter {
 
     /// Ends a chunked body. Any other body that ends here is shorter than its length.
     fn end(&mut self, trailers: Option<HeaderMap>) -> Result<(), UploadAborted> {
-        if std::mem::take(&mut self.framing) != Framing::Open {
+        let framing = std::mem::take(&mut self.framing);
+        if framing != Framing::Open {
             return Err(UploadAborted);
         }
+
         self.copied.extend_from_slice(b"0\r\n");
         if let (Some(mut trailers), Some(announced)) = (trailers, &self.announced) {
             headers::strip_trailers(&mut trailers);
@@ -151,18 +155,17 @@ impl RequestWriter {
     fn poll_write(&mut self, cx: &mut Context<'_>, io: &mut Transport) -> Poll<()> {
         let parts = [&self.copied[self.written..], &self.large, self.suffix].map(IoSlice::new);
         let only_copied = self.large.is_empty() && self.suffix.is_empty();
-        let mut bytes = ready!(io.poll_write(cx, if only_copied { &parts[..1] } else { &parts }));
-        let [copied, large, suffix] = parts.map(|part| {
-            let taken = bytes.min(part.len());
-            bytes -= taken;
-            taken
-        });
+        let bytes = ready!(io.poll_write(cx, if only_copied { &parts[..1] } else { &parts }));
+
+        let copied = bytes.min(parts[0].len());
+        let large = (bytes - copied).min(parts[1].len());
+        let suffix = (bytes - copied - large).min(parts[2].len());
         self.written += copied;
         self.large.advance(large);
         self.suffix = &self.suffix[suffix..];
         self.needs_flush = true;
         if !self.has_output() {
-            // The client may pause for a long time.
+            // The buffers are freed, because the client may pause for a long time.
             self.copied = Vec::new();
             self.written = 0;
             self.large = Bytes::new();

@@ -24,14 +24,14 @@ pub enum PooledConnection {
 }
 
 impl PooledConnection {
-    /// Prevents reuse of an HTTP/1.1 connection. Has no effect on a shared HTTP/2 connection.
+    /// Prevents reuse of an HTTP/1.1 connection. It has no effect on a shared HTTP/2 connection.
     pub fn close_after(&mut self) {
         if let PooledConnection::Http1(conn) = self {
             conn.single_use = true;
         }
     }
 
-    /// Whether the connection is pinned to one client.
+    /// Returns whether the connection is pinned to one client.
     pub(crate) fn is_pinned(&self) -> bool {
         matches!(self, PooledConnection::Http1(conn) if conn.pin_guard.is_some())
     }
@@ -43,7 +43,7 @@ impl PooledConnection {
         }
     }
 
-    /// Drives the upload. Ready once there is nothing more to send.
+    /// Drives the upload, and is ready once there is nothing more to send.
     pub(crate) fn poll_upload(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), UploadAborted>> {
         match self {
             PooledConnection::Http1(conn) => conn.poll_upload(cx),
@@ -61,7 +61,7 @@ impl PooledConnection {
         }
     }
 
-    /// Whether the whole response has been read.
+    /// Returns whether the whole response has been read.
     pub fn is_end_stream(&self) -> bool {
         match self {
             PooledConnection::Http1(conn) => conn.is_end_stream(),

@@ -11,12 +11,12 @@ use crate::per_thread;
 
 /// The idle lists of one service.
 pub(crate) struct IdleLists<T> {
-    /// Indexed by thread. A lock is contended only by eviction.
+    /// The lists, indexed by thread. A lock is contended only by eviction.
     all: Box<[Mutex<IdleList<T>>]>,
-    /// Connections across all lists.
+    /// The number of connections across all lists.
     count: AtomicUsize,
     max: usize,
-    /// Wakes [`IdleLists::evict_idle`] when a list with no pending expiry gets one.
+    /// This wakes [`IdleLists::evict_idle`] when a list with no pending expiry gets one.
     filled: Notify,
 }
 
@@ -33,7 +33,7 @@ struct Idle<T> {
 }
 
 impl<T> IdleLists<T> {
-    /// `max` bounds the connections across all threads.
+    /// Creates one list per thread. `max` bounds the connections across all threads.
     pub(crate) fn new(threads: usize, max: usize) -> IdleLists<T> {
         let list = |_| Mutex::new(IdleList { idle: Vec::new(), watched: false });
         let all = (0..threads.max(1)).map(list).collect();
@@ -92,19 +92,21 @@ impl<T> IdleLists<T> {
     /// Closes expired connections and returns the next expiry, if any.
     pub(crate) fn close_expired(&self) -> Option<Instant> {
         let now = Instant::now();
-        let of = |list: &Mutex<IdleList<T>>| {
+        let mut earliest = None;
+        for list in &self.all {
             let mut list = list.lock();
             let expired: Vec<_> =
                 list.idle.extract_if(.., |idle| idle.expires.is_some_and(|expires| expires <= now)).collect();
             let next = list.idle.iter().filter_map(|idle| idle.expires).min();
             list.watched = next.is_some();
             drop(list);
+
             self.count.fetch_sub(expired.len(), Relaxed);
             // Close outside the lock: each is a system call.
             drop(expired);
-            next
-        };
-        self.all.iter().filter_map(of).min()
+            earliest = [earliest, next].into_iter().flatten().min();
+        }
+        earliest
     }
 }
 

@@ -5,7 +5,7 @@
 //! | An idle connection closed before the request was written | on the next connection, for any method |
 //! | An idle connection closed before the first response byte | on a new connection, if the request is retryable |
 //! | An HTTP/2 service refused the stream | on another connection, for any method, if the body can be replayed |
-//! | An HTTP/2 service requires HTTP/1.1 | likewise, over HTTP/1.1, which all later requests use too |
+//! | An HTTP/2 service requires HTTP/1.1 | over HTTP/1.1, which all later requests use too, if the body can be replayed |
 //! | A replica closed a new connection before the first response byte | on the next replica, if the request is retryable |
 //! | A new connection failed, or the response has started | none: the client gets an error |
 //!
@@ -17,6 +17,9 @@
 //! races with that close would fail, so it first waits briefly to see whether the idle connection closes, until the
 //! service has proven that it keeps connections open. Opening a new connection instead would stall on a service that
 //! serves one connection at a time.
+//!
+//! Start with [`Pool::send`]. `idle_list` keeps the idle HTTP/1.1 connections, and `connection` carries a response's
+//! body until its connection returns to the pool.
 
 mod connection;
 mod idle_list;
@@ -49,16 +52,16 @@ use crate::per_thread;
 pub use connection::{PooledConnection, ServiceResponse};
 use idle_list::IdleLists;
 
-/// Maximum attempts for a request that an HTTP/2 service refuses without processing it. NGINX sends GOAWAY after 1,000
-/// requests on a connection, and a burst may exhaust the next connection too.
+/// The maximum number of attempts for a request that an HTTP/2 service refuses without processing it. NGINX sends
+/// GOAWAY after 1,000 requests on a connection, and a burst may exhaust the next connection too.
 const MAX_ATTEMPTS: usize = 3;
 
-/// Bounds on the idle connections of a pool.
+/// The bounds on the idle connections of a pool.
 #[derive(Debug, Clone, Copy)]
 pub struct IdleLimits {
-    /// Time an idle connection is kept, unless the service announces less.
+    /// How long an idle connection is kept, unless the service announces less. `None` sets no limit.
     pub timeout: Option<Duration>,
-    /// Maximum idle connections, across all threads.
+    /// The maximum number of idle connections, across all threads.
     pub max: usize,
 }
 
@@ -77,7 +80,7 @@ pub struct Pool {
     max_idle: usize,
     idle: IdleLists<Box<H1Connection>>,
     pinned: PinnedConnections<H1Connection>,
-    /// No connection is kept any more.
+    /// The pool keeps no more connections: see [`Pool::close_idle`].
     closed: AtomicBool,
     /// The service is known to keep idle connections open.
     keeps_idle: AtomicBool,
@@ -94,7 +97,7 @@ struct Call<'a> {
 }
 
 impl Pool {
-    /// `threads` is the number of threads that send requests.
+    /// Creates an empty pool. `threads` is the number of threads that send requests.
     pub fn new(
         (scheme, authority): (Scheme, Authority),
         connector: Connector,
@@ -116,18 +119,18 @@ impl Pool {
         }
     }
 
-    /// A pool of HTTP/1.1 connections that `connect` opens.
+    /// Creates a pool of HTTP/1.1 connections that `connect` opens.
     pub fn custom(connect: Connect, idle: IdleLimits, threads: usize) -> Pool {
         let origin = (Scheme::HTTP, Authority::from_static("localhost"));
         Pool::new(origin, Connector::custom(connect), idle, threads)
     }
 
-    /// The service's host and port.
+    /// Returns the service's host and port.
     pub fn authority(&self) -> &Authority {
         &self.authority
     }
 
-    /// Whether the failure means that the service takes no new work; see [`Connect`].
+    /// Returns whether the failure means that the service takes no new work; see [`Connect`].
     pub fn is_going_away(&self, failure: AgentFailure) -> bool {
         failure == AgentFailure::Refused && self.connector.is_custom()
     }
@@ -152,8 +155,9 @@ impl Pool {
             pooled.close_after();
             return Ok((response, pooled));
         }
+
         if let Some(connection) = self.slot().live() {
-            return boxed(|| self.multiplexed(connection, call, body)).await;
+            return boxed(|| self.send_multiplexed(connection, call, body)).await;
         }
         let Some(mut conn) = self.idle.take() else {
             return boxed(|| self.connect_and_send(call, body)).await;
@@ -181,21 +185,24 @@ impl Pool {
         boxed(|| self.send_on_new(call, body)).await
     }
 
+    /// Sends a request on a new connection, in the protocol that the service chooses.
     async fn connect_and_send(&self, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
         let new = self.connector.connect().await?;
         if new.http2 {
             let connection = self.start_http2(new).await?;
-            return self.multiplexed(connection, call, body).await;
+            return self.send_multiplexed(connection, call, body).await;
         }
         self.send_first(new, call, body).await
     }
 
+    /// Starts HTTP/2 on a new connection. Later requests share it, unless it has failed over to another replica.
     async fn start_http2(&self, new: ServiceConnection) -> Result<SharedConnection, AgentFailure> {
         let unshared = h2::Slot::default();
-        if new.is_failover { &unshared } else { self.slot() }.start(new.io).await
+        let slot = if new.is_failover { &unshared } else { self.slot() };
+        slot.start(new.io).await
     }
 
-    /// Whether the idle connection may be about to close, and the request could not be retried if it did.
+    /// Returns whether the idle connection may be about to close, and the request could not be retried if it did.
     fn needs_close_wait(&self, head: &ServiceRequest) -> bool {
         !self.keeps_idle.load(Relaxed) && !head.is_retryable()
     }
@@ -209,7 +216,7 @@ impl Pool {
     }
 
     /// Sends a request on the shared HTTP/2 connection, and retries on another one when that is safe.
-    async fn multiplexed(
+    async fn send_multiplexed(
         &self,
         mut connection: SharedConnection,
         call: Call<'_>,
@@ -238,6 +245,7 @@ impl Pool {
                 }
                 Err(error) => return Err(error.into()),
             };
+
             connection = match self.slot().live() {
                 Some(connection) => connection,
                 None => match self.connector.connect().await? {
@@ -249,7 +257,7 @@ impl Pool {
         }
     }
 
-    /// The calling thread's HTTP/2 connection slot.
+    /// Returns the calling thread's HTTP/2 connection slot.
     fn slot(&self) -> &h2::Slot {
         per_thread::own(&self.multiplexed)
     }
@@ -270,17 +278,20 @@ impl Pool {
                 };
             }
             // The new connection is not authenticated, so the service will challenge again.
-            self.exchange(H1Connection::new(self.connector.connect_http1().await?.io), call, body).await?
+            let conn = H1Connection::new(self.connector.connect_http1().await?.io);
+            self.exchange(conn, call, body).await?
         };
         conn.pin_guard = Some(pin_guard);
         conn.single_use |= call.head.upgrade.is_some();
         Ok((response, PooledConnection::Http1(conn)))
     }
 
+    /// Sends a request on a new HTTP/1.1 connection.
     async fn send_on_new(&self, call: Call<'_>, body: Body) -> Result<ServiceResponse, NoResponse> {
         self.send_first(self.connector.connect_http1().await?, call, body).await
     }
 
+    /// Sends the first request of a new HTTP/1.1 connection, and fails over once to the next replica if that is safe.
     async fn send_first(
         &self,
         new: ServiceConnection,
@@ -291,14 +302,15 @@ impl Pool {
             // A replica that stops resets the connections in its accept queue.
             Err(error) if self.connector.can_fail_over() => {
                 let body = retry_body(error, call.head)?;
-                self.exchange(start_http1(self.connector.fail_over().await?), call, body).await?
+                let conn = start_http1(self.connector.fail_over().await?);
+                self.exchange(conn, call, body).await?
             }
             result => result?,
         };
         Ok((response, PooledConnection::Http1(conn)))
     }
 
-    /// Runs one HTTP/1.1 exchange. Closes the connection if it fails.
+    /// Runs one HTTP/1.1 exchange, and closes the connection if it fails.
     async fn exchange(
         &self,
         mut conn: Box<H1Connection>,
@@ -317,18 +329,21 @@ impl Pool {
         // The margin is at most half the timeout, since a service may announce a second or less.
         let keep_alive = conn.keep_alive.map(|time| time.saturating_sub(IDLE_MARGIN.min(time / 2)));
         if let Some(pin_guard) = conn.pin_guard.take() {
-            if conn.make_idle() {
+            let is_reusable = conn.make_idle();
+            if is_reusable {
                 let idle_timeout =
                     keep_alive.map_or(PINNED_IDLE_TIMEOUT, |server| server.min(PINNED_IDLE_TIMEOUT));
                 self.pinned.put(pin_guard, conn, idle_timeout, self.max_idle);
             }
             return;
         }
+
         let keep = match (self.idle_timeout, keep_alive) {
             (Some(configured), Some(server)) => Some(configured.min(server)),
             (configured, server) => configured.or(server),
         };
-        if !conn.make_idle() || keep.is_some_and(|keep| keep.is_zero()) {
+        let is_reusable = conn.make_idle();
+        if !is_reusable || keep.is_some_and(|keep| keep.is_zero()) {
             return;
         }
         self.idle.put(conn, keep);
@@ -341,17 +356,20 @@ impl Pool {
 
     /// Closes expired connections. Returns whether any remain that will expire.
     pub fn close_expired(&self) -> bool {
-        self.idle.close_expired().or(self.pinned.close_expired(Instant::now())).is_some()
+        let next_idle = self.idle.close_expired();
+        let next_pinned = self.pinned.close_expired(Instant::now());
+        next_idle.is_some() || next_pinned.is_some()
     }
 
     /// Closes the idle connections, and keeps none from now on.
     pub fn close_idle(&self) {
         self.closed.store(true, Relaxed);
         self.idle.clear();
+        // Every idle pinned connection expires by this time.
         self.pinned.close_expired(Instant::now() + PINNED_IDLE_TIMEOUT);
     }
 
-    /// HTTP health check: requests `path` on a dedicated connection and returns the status.
+    /// Runs an HTTP health check, which requests `path` on a dedicated connection, and returns the status.
     pub async fn probe(
         &self,
         path: PathAndQuery,
@@ -372,14 +390,13 @@ impl Pool {
 
     /// Refines a failure: a service that closed the connection may expect a different protocol.
     pub async fn diagnose(&self, failure: AgentFailure) -> AgentFailure {
-        let found = match failure {
-            AgentFailure::Closed => self.sniffer.sniff(&self.connector).await,
-            _ => None,
-        };
-        found.unwrap_or(failure)
+        if failure != AgentFailure::Closed {
+            return failure;
+        }
+        self.sniffer.sniff(&self.connector).await.unwrap_or(failure)
     }
 
-    /// TCP health check: connects, including TLS, and sends nothing.
+    /// Runs a TCP health check, which connects, including TLS, and sends nothing.
     pub async fn probe_connect(&self) -> Result<(), String> {
         self.connector.connect().await.map(drop).map_err(|failure| failure.row().message.to_owned())
     }

@@ -9,7 +9,7 @@ use crate::address::Address;
 use crate::client::response;
 use crate::limits::IDLE_CLOSE_WAIT;
 
-/// A pool for an unreachable service, so that requests succeed only on idle connections.
+/// Returns a pool for an unreachable service, so that requests succeed only on idle connections.
 fn pool() -> Pool {
     let connector = Connector::new(&Address::Tcp { host: "127.0.0.1".into(), port: 1 }, None, false, None);
     let origin = (Scheme::HTTP, Authority::from_static("127.0.0.1:1"));
@@ -27,7 +27,7 @@ async fn idle_connection(pool: &Pool) -> AbortOnDropHandle<()> {
     }))
 }
 
-/// Guards against 502s from a service that closes each connection right after its response.
+/// This guards against 502s from a service that closes each connection right after its response.
 #[tokio::test(start_paused = true)]
 async fn non_retryable_request_waits_for_a_possible_close() {
     let pool = pool();
