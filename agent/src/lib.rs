@@ -7,7 +7,7 @@ pub mod checkup;
 pub mod config;
 mod datagram;
 mod dial;
-#[doc(hidden)] // For `piko agent`; not part of the stable API.
+#[doc(hidden)] // Only `piko agent` uses this. It is not part of the stable API.
 pub mod discovery;
 mod drain;
 mod embed;
@@ -49,10 +49,10 @@ pub use local::client_addr::ClientAddr;
 pub use local::handler::BoxError;
 pub use public_url::Public;
 pub use reconcile::{ListenerChanges, Reconciler};
-#[doc(hidden)] // For the Python and Node.js packages.
+#[doc(hidden)] // The Python and Node.js packages use this.
 pub use tunnel::registrations::MIN_RETRY_DELAY;
 
-// The types of other crates that appear in this one's signatures. See also `config`.
+// These types of other crates appear in this crate's signatures. The `config` module re-exports more.
 pub use bytes::{self, Bytes};
 pub use futures_util::Stream;
 pub use piko_net::tls::{ClientTlsConfig, TlsError};

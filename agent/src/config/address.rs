@@ -55,7 +55,7 @@ pub enum HttpScheme {
 }
 
 impl HttpScheme {
-    /// The URL scheme.
+    /// Returns the scheme as it is written in a URL.
     pub fn as_str(self) -> &'static str {
         match self {
             HttpScheme::Http => "http",
@@ -73,7 +73,7 @@ impl HttpScheme {
 }
 
 impl HttpAddr {
-    /// The service's `Host` value, without a default port.
+    /// Returns the service's `Host` value, without a default port.
     pub fn authority(&self) -> Option<Authority> {
         match &self.place {
             Address::Unix(_) => Some(Authority::from_static("localhost")),
@@ -209,7 +209,7 @@ fn with_host(authority: &str) -> String {
     if is_port { format!("localhost{authority}") } else { authority.to_owned() }
 }
 
-/// The address for `file:DIRECTORY`. It is never dialed: it ends in a slash, which no socket's path does.
+/// Returns the address for `file:DIRECTORY`. It is never dialed: it ends in a slash, which no socket's path does.
 pub(super) fn directory(addr: &str, protocol: Protocol) -> Option<Result<ServiceAddr, String>> {
     let path = addr.strip_prefix("file://").or_else(|| addr.strip_prefix("file:"))?;
     if protocol != Protocol::Http || path.is_empty() {

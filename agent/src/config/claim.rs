@@ -41,7 +41,7 @@ impl HostOwners {
 }
 
 impl Claim {
-    /// The claims of a listener, for the names that it has set.
+    /// Returns the claims of a listener, for the names that it has set.
     pub fn of(config: &ListenerConfig) -> Vec<Claim> {
         Claim::all(&config.endpoint_id, &config.hosts, config.remote_port.parse().ok(), config.udp)
     }
@@ -57,7 +57,7 @@ impl Claim {
         Claim::Host(name.trim_end_matches('.').to_lowercase())
     }
 
-    /// The wildcards that would lose traffic to this claim.
+    /// Returns the wildcards that would lose traffic to this claim.
     pub fn wildcards(&self) -> Vec<Claim> {
         let (name, kind): (_, fn(String) -> Claim) = match self {
             Claim::Endpoint(name) => (name, Claim::Endpoint),

@@ -112,12 +112,12 @@ impl ConnectConfig {
         if matches!(url.scheme(), "http" | "https") { Ok(url) } else { Err(invalid()) }
     }
 
-    /// The number of tunnels that `max_connections` leaves room for.
+    /// Returns the number of tunnels that `max_connections` leaves room for.
     pub(crate) fn wanted_tunnels(&self) -> usize {
         self.tunnels.min(self.max_connections.unwrap_or(usize::MAX))
     }
 
-    /// The URL with credentials redacted, for logs.
+    /// Returns the URL with credentials redacted, for logs.
     pub fn shown_url(&self) -> String {
         shown(&self.url)
     }
@@ -165,7 +165,7 @@ impl ConnectConfig {
         self.tls.validate("connect.tls")
     }
 
-    /// The part of `validate` without which no connection can work.
+    /// Runs the part of `validate` without which no connection can work.
     pub(crate) fn check_usable(&self) -> Result<(), Invalid> {
         let url = self.parsed_url()?;
         if self.timeout.get().is_zero() {

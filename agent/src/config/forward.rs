@@ -174,9 +174,9 @@ impl Default for ForwardConnectConfig {
 impl ForwardConfig {
     /// Validates and returns the ports.
     pub fn resolve(&self) -> Result<Vec<Port>, Invalid> {
-        let port = |(i, port): (usize, &PortConfig)| {
-            let key = |name: &str| format!("ports[{i}].{name}");
-            let addr = LocalAddr::parse(&key("addr"), &port.addr)?.addr;
+        let mut ports = Vec::new();
+        for (i, port) in self.ports.iter().enumerate() {
+            let addr = LocalAddr::parse(&format!("ports[{i}].addr"), &port.addr)?.addr;
             self.destination(i)?;
             let endpoint = port.endpoint(i)?.endpoint;
             if port.udp && self.connect.transport == Transport::Websocket {
@@ -185,9 +185,9 @@ impl ForwardConfig {
                     "UDP cannot use websocket; set auto or upgrade",
                 ));
             }
-            Ok(Port { addr, endpoint, udp: port.udp })
-        };
-        self.ports.iter().enumerate().map(port).collect()
+            ports.push(Port { addr, endpoint, udp: port.udp });
+        }
+        Ok(ports)
     }
 
     /// Validates and returns the `to` of the port at position `i`.
@@ -215,7 +215,7 @@ impl ForwardConfig {
             tls,
         } = self.connect.clone();
         // The remaining keys apply only to tunnels.
-        let none = ConnectConfig::default();
+        let defaults = ConnectConfig::default();
         ConnectConfig {
             url,
             token,
@@ -227,7 +227,7 @@ impl ForwardConfig {
             transport,
             proxy_url,
             tls,
-            ..none
+            ..defaults
         }
     }
 }

@@ -46,7 +46,7 @@ impl Default for InspectConfig {
 }
 
 impl InspectConfig {
-    /// The listen address, or `None` if the inspector's port is disabled.
+    /// Returns the listen address, or `None` if the inspector's port is disabled.
     pub fn wanted(&self) -> Option<&BindAddr> {
         if self.disable { None } else { self.bind_addr.as_ref() }
     }

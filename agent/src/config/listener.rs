@@ -251,7 +251,7 @@ impl HttpClientConfig {
         IdleLimits { timeout: self.idle_conn_timeout.limit(), max }
     }
 
-    /// See [`Connector::new`].
+    /// Returns a connector for the service at `addr` with these settings. See [`Connector::new`].
     pub(crate) fn connector(&self, addr: &HttpAddr, tls: Option<LiveClientTls>) -> Option<Connector> {
         Connector::new(&addr.place, tls, addr.scheme == HttpScheme::H2c, self.keep_alive_timeout.limit())
     }
@@ -301,7 +301,7 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// The directory that the listener serves, if its address is `file:DIRECTORY`.
+    /// Returns the directory that the listener serves, if its address is `file:DIRECTORY`.
     pub fn directory(&self) -> Option<&Path> {
         let ServiceAddr::Http(HttpAddr { place: Address::Unix(path), .. }) = &self.service else {
             return None;

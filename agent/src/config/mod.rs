@@ -1,4 +1,7 @@
 //! Agent and forwarder configuration. The field comments are published as the configuration reference.
+//!
+//! Start with [`AgentConfig`] or [`ForwardConfig`]. Their `resolve` methods validate the settings as written, and
+//! return the parsed forms, [`Listener`] and [`Port`].
 
 mod address;
 pub(crate) mod claim;
@@ -25,7 +28,7 @@ mod url;
 pub use piko_net::ProxyProtocol;
 pub use piko_net::tls::ClientTlsConfig;
 pub use piko_service::Address;
-#[doc(hidden)] // The name up to release 0.3.0.
+#[doc(hidden)] // Releases up to 0.3.0 have this name for `Address`.
 pub use piko_service::Address as Place;
 use piko_telemetry::access_log::Side;
 pub use piko_telemetry::access_log::{AccessLogConfig, HeaderLists};
@@ -139,7 +142,8 @@ impl Default for ServerConfig {
 }
 
 impl AgentConfig {
-    /// The part of `validate` without which an agent cannot work, or is unsafe. Released constructors accept the rest.
+    /// Runs the part of `validate` without which an agent cannot work, or is unsafe. Released constructors accept the
+    /// rest.
     pub(crate) fn check_usable(&self) -> Result<(), Invalid> {
         self.connect.check_usable()?;
         if self.inspect.is_recording() {

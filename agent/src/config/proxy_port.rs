@@ -43,7 +43,7 @@ impl ProxyAddr {
 }
 
 impl ProxyPortConfig {
-    /// Creates a proxy.
+    /// Creates a proxy that listens on `addr`. Without an `endpoint_id`, each client names its endpoint.
     pub fn new(addr: impl Into<String>, endpoint_id: Option<String>) -> Self {
         ProxyPortConfig { addr: addr.into(), endpoint_id }
     }

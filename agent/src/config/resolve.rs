@@ -22,23 +22,17 @@ impl AgentConfig {
         Ok(self.resolve_all()?.into_iter().map(|resolved| resolved.listener).collect())
     }
 
-    /// Like [`AgentConfig::resolve`], with the listeners' `destinations`.
+    /// Validates and returns the listeners like [`AgentConfig::resolve`], together with their `destinations`.
     pub fn resolve_all(&self) -> Result<Vec<ResolvedListener>, Invalid> {
         let mut listeners: Vec<ResolvedListener> = Vec::new();
         let mut positions: HashMap<EndpointId, usize> = HashMap::new();
         let long = self.listeners.iter().enumerate().map(|(i, l)| (format!("listeners[{i}]"), l.clone()));
         let short = self.endpoints.iter().enumerate().map(|(i, text)| {
             let key = format!("endpoints[{i}]");
-            let (endpoint_id, addr) = text.split_once('/').ok_or_else(|| {
-                Invalid::new(
-                    &key,
-                    format!("invalid endpoint: {text:?}; use a form like my-endpoint/localhost:4000"),
-                )
-            })?;
-            let endpoint_id = endpoint_id.to_owned();
-            let addr = addr.to_owned();
-            Ok((key, ListenerConfig::new(endpoint_id, addr, Protocol::Http)))
+            let config = parse_shorthand(&key, text)?;
+            Ok((key, config))
         });
+
         for listener in long.map(Ok).chain(short) {
             let (key, config) = listener?;
             let listener = self.resolve_listener(&key, config)?;
@@ -174,6 +168,15 @@ fn service(config: &ListenerConfig) -> Result<ServiceAddr, String> {
     }
     directory(&config.addr, config.protocol)
         .unwrap_or_else(|| parse_addr(&config.addr, config.protocol).map_err(|e| e.to_string()))
+}
+
+/// Parses an item of `endpoints`, such as `my-endpoint/localhost:4000`.
+fn parse_shorthand(key: &str, text: &str) -> Result<ListenerConfig, Invalid> {
+    let Some((endpoint_id, addr)) = text.split_once('/') else {
+        let message = format!("invalid endpoint: {text:?}; use a form like my-endpoint/localhost:4000");
+        return Err(Invalid::new(key, message));
+    };
+    Ok(ListenerConfig::new(endpoint_id, addr, Protocol::Http))
 }
 
 /// Describes a conflict between two listeners on one endpoint. Ignoring either could silently drop its `basic_auth`.

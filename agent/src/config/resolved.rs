@@ -42,13 +42,13 @@ pub(crate) enum Availability {
 }
 
 impl ResolvedListener {
-    /// Whether it accepts streams.
+    /// Whether the listener accepts streams.
     pub(crate) fn is_serving(&self) -> bool {
         self.availability == Availability::Serving
     }
 
-    /// The priority that the nodes get. A closed listener is the last standby, so that it takes no requests from
-    /// another agent that serves the endpoint.
+    /// Returns the priority that the nodes get. A closed listener is the last standby, so that it takes no requests
+    /// from another agent that serves the endpoint.
     pub(crate) fn registered_priority(&self) -> u8 {
         match self.availability {
             Availability::Serving | Availability::Unready => self.priority,
@@ -56,12 +56,12 @@ impl ResolvedListener {
         }
     }
 
-    /// See [`super::ListenerConfig::destinations`].
+    /// Returns the destinations that clients may name, as in [`super::ListenerConfig::destinations`].
     pub fn destinations(&self) -> &[String] {
         &self.destinations
     }
 
-    /// The listener without `basic_auth`. For `piko doctor`; not part of the stable API.
+    /// Returns the listener without `basic_auth`. This is for `piko doctor`, and not part of the stable API.
     #[doc(hidden)]
     #[must_use]
     pub fn without_basic_auth(mut self) -> ResolvedListener {
@@ -69,7 +69,7 @@ impl ResolvedListener {
         self
     }
 
-    /// The service's address or the destinations, for display.
+    /// Returns the service's address or the destinations, for display.
     pub fn shown_addr(&self) -> String {
         let service = match &self.service {
             ServiceAddr::Tcp(address) if self.udp => format!("udp://{address}"),

@@ -66,17 +66,17 @@ fn ascii(host_port: &str) -> Option<String> {
 }
 
 impl ServerUrl {
-    /// The scheme, in lowercase.
+    /// Returns the scheme, in lowercase.
     pub fn scheme(&self) -> &str {
         self.0.scheme_str().unwrap_or_default()
     }
 
-    /// The host name or IP address, without IPv6 brackets.
+    /// Returns the host name or IP address, without IPv6 brackets.
     pub fn host(&self) -> &str {
         self.0.host().unwrap_or_default().trim_matches(['[', ']'])
     }
 
-    /// The port, or the scheme's default: 443 for `https`, otherwise 80.
+    /// Returns the port, or the scheme's default: 443 for `https`, otherwise 80.
     pub fn port(&self) -> u16 {
         self.0.port_u16().unwrap_or_else(|| self.default_port())
     }
@@ -85,13 +85,13 @@ impl ServerUrl {
         if self.scheme() == "https" { 443 } else { 80 }
     }
 
-    /// The `Host` value, without a default port.
+    /// Returns the `Host` value, without a default port.
     pub fn authority(&self) -> String {
         let host = self.0.host().unwrap_or_default();
         if self.port() == self.default_port() { host.to_owned() } else { format!("{host}:{}", self.port()) }
     }
 
-    /// The path, without a trailing slash.
+    /// Returns the path, without a trailing slash.
     pub fn path(&self) -> &str {
         self.0.path().trim_end_matches('/')
     }
@@ -106,7 +106,7 @@ impl ServerUrl {
         self.scheme() == "http" && !is_loopback(self.host())
     }
 
-    /// The underlying URI.
+    /// Returns the underlying URI.
     pub fn uri(&self) -> &Uri {
         &self.0
     }

@@ -1,4 +1,4 @@
-//! `axum::serve` on a [`StreamListener`].
+//! Support for `axum::serve` on a [`StreamListener`].
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::{future, io};
@@ -22,7 +22,7 @@ impl Listener for StreamListener {
         (connection, client.0)
     }
 
-    /// There is no local port, so this is `0.0.0.0:0`.
+    /// Returns `0.0.0.0:0`, since there is no local port.
     fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok((Ipv4Addr::UNSPECIFIED, 0).into())
     }

@@ -20,9 +20,10 @@ use crate::error::AgentError;
 use crate::local::client_addr::TrustedProxies;
 use crate::local::handler::BoxError;
 
-/// Configures and starts an agent. Created by [`Agent::builder`].
+/// A builder that configures and starts an agent. [`Agent::builder`] creates one.
 ///
-/// Nothing is validated before [`start`](Builder::start). Errors name the key of [`AgentConfig`] that a method sets.
+/// Nothing is validated before [`start`](Builder::start). An error names the key in [`AgentConfig`] that corresponds to
+/// the method at fault.
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Builder {
@@ -40,32 +41,34 @@ impl Agent {
 }
 
 impl Builder {
-    /// Replaces the whole configuration, so call it first. Its listeners are registered too.
+    /// Replaces the whole configuration, so call it first. The listeners in `config` are registered too.
     pub fn config(mut self, config: AgentConfig) -> Self {
         self.config = config;
         self
     }
 
-    /// The URL of the cluster's upstream port. The default is `http://localhost:8001`.
+    /// Sets the URL of the cluster's upstream port. The default is `http://localhost:8001`.
     pub fn url(mut self, url: impl Into<String>) -> Self {
         self.config.connect.url = url.into();
         self
     }
 
-    /// The bearer token. [`Handle::set_token`] replaces it.
+    /// Sets the bearer token. [`Handle::set_token`] replaces it while the agent runs.
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.config.connect.token = token.into().into();
         self
     }
 
-    /// A file that contains the token. When it changes, open tunnels switch to the new token.
+    /// Reads the token from a file. When the file changes, open tunnels switch to the new token.
     pub fn token_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.config.connect.token_file = Some(path.into());
         self
     }
 
-    /// A function that fetches a token within 10 seconds. It is called before each handshake, and after two thirds of
-    /// the time that its last token had left, or an hour. Open tunnels switch to the new token. Failures are retried.
+    /// Fetches tokens with `provider`, which must return one within 10 seconds.
+    ///
+    /// The provider is called before each handshake. It is also called after two thirds of the time that its last token
+    /// had left, or after an hour if that is sooner. Open tunnels switch to the new token. Failures are retried.
     pub fn token_provider<F, T>(mut self, provider: F) -> Self
     where
         F: Fn() -> T + Send + Sync + 'static,
@@ -75,13 +78,13 @@ impl Builder {
         self
     }
 
-    /// The tenant whose keys verify the token.
+    /// Sets the tenant whose keys verify the token.
     pub fn tenant(mut self, tenant: impl Into<String>) -> Self {
         self.config.connect.tenant_id = tenant.into();
         self
     }
 
-    /// The agent's name in `piko agents` and in events. The default is the host name.
+    /// Sets the agent's name in `piko agents` and in events. The default is the host name.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.config.connect.name = name.into();
         self
@@ -93,7 +96,7 @@ impl Builder {
         self
     }
 
-    /// A PEM file of certificates to trust instead of the system's.
+    /// Trusts the certificates in a PEM file instead of the system's.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Self {
         self.config.connect.tls.root_cas = Some(path.into());
         self
@@ -105,19 +108,20 @@ impl Builder {
         self
     }
 
-    /// The number of tunnels, from 1 to 8, each to a different node. The default is 2.
+    /// Sets the number of tunnels, from 1 to 8, each to a different node. The default is 2.
     pub fn tunnels(mut self, tunnels: usize) -> Self {
         self.config.connect.tunnels = tunnels;
         self
     }
 
-    /// The time limit for the first connection, and for a node to confirm a new listener. The default is 30 seconds.
+    /// Sets the time limit for the first connection, and for a node to confirm a new listener. The default is 30
+    /// seconds.
     pub fn connect_timeout(mut self, timeout: Duration) -> Self {
         self.config.connect.timeout = HumanDuration::saturating(timeout);
         self
     }
 
-    /// The time to wait for requests in flight at shutdown. The default is 60 seconds.
+    /// Sets how long to wait for requests in flight at shutdown. The default is 60 seconds.
     pub fn grace_period(mut self, grace_period: Duration) -> Self {
         self.config.grace_period = HumanDuration::saturating(grace_period);
         self
@@ -130,8 +134,8 @@ impl Builder {
         self
     }
 
-    /// The addresses and CIDR ranges of the load balancers in front of the nodes, as in their `proxy.trusted_proxies`.
-    /// Without them, the client address of an HTTP request is that of the node's peer.
+    /// Sets the addresses and CIDR ranges of the load balancers in front of the nodes, as in their
+    /// `proxy.trusted_proxies`. Without them, the client address of an HTTP request is that of the node's peer.
     pub fn trusted_proxies(mut self, ranges: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.trusted_proxies = ranges.into_iter().map(Into::into).collect();
         self
@@ -140,10 +144,10 @@ impl Builder {
     /// Starts the agent on the current Tokio runtime. It connects in the background.
     ///
     /// # Errors
-    /// If the configuration is invalid, or a file that it names cannot be read.
+    /// Fails if the configuration is invalid, or a file that it names cannot be read.
     ///
     /// # Panics
-    /// Outside a Tokio runtime.
+    /// Panics if called outside a Tokio runtime.
     pub fn start(self) -> Result<Handle, AgentError> {
         let Builder { mut config, provider, threads, trusted_proxies } = self;
         if provider.is_some() && (!config.connect.token.is_empty() || config.connect.token_file.is_some()) {
@@ -152,10 +156,13 @@ impl Builder {
         }
         let trusted = TrustedProxies::parse(&trusted_proxies).map_err(AgentError::Config)?;
         config.validate().map_err(AgentError::Config)?;
+
         let agent = Agent::build(&config, threads, &Traces::default(), None)?;
         if let Some(provider) = provider {
             agent.cluster.tokens.set_provider(provider);
         }
+
+        // The handle needs the configuration only for its defaults.
         config.listeners = Vec::new();
         config.endpoints = Vec::new();
         Ok(Handle::new(Running::spawn(agent, config, trusted)))
@@ -164,7 +171,7 @@ impl Builder {
     /// Starts the agent and waits for its first tunnel.
     ///
     /// # Errors
-    /// As for [`start`](Builder::start) and [`Handle::connected`].
+    /// Fails in the same cases as [`start`](Builder::start) and [`Handle::connected`].
     pub async fn connect(self) -> Result<Handle, AgentError> {
         let handle = self.start()?;
         handle.connected().await?;

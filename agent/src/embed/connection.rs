@@ -24,11 +24,12 @@ pub struct Connection {
     peer_addr: Option<SocketAddr>,
     /// Whether the end of the data to read is an EOF rather than a reset.
     read_finished: Arc<AtomicBool>,
+    /// The other end's `read_finished`, which a shutdown of this end sets.
     write_finished: Arc<AtomicBool>,
 }
 
 impl Connection {
-    /// Returns the agent's end and the program's.
+    /// Returns both ends of a new connection: first the agent's, then the program's.
     pub(super) fn pair(protocol: Protocol, client: Option<SocketAddr>) -> (Connection, Connection) {
         let (near, far) = duplex(IN_PROCESS_BUFFER);
         // As with sockets, the program closes its end by dropping it, and so does the pool of an HTTP listener.
@@ -43,7 +44,7 @@ impl Connection {
         (end(near, &from_program, &from_client), end(far, &from_client, &from_program))
     }
 
-    /// The client's address, if the node reported it. The port is 0 if it is unknown, as it is for HTTP.
+    /// Returns the client's address, if the node reported it. The port is 0 if it is unknown, as it is for HTTP.
     pub fn peer_addr(&self) -> Option<SocketAddr> {
         self.peer_addr
     }
@@ -57,7 +58,8 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let room = out.remaining();
         ready!(Pin::new(&mut self.io).poll_read(cx, out))?;
-        if room > 0 && out.remaining() == room && !self.read_finished.load(SeqCst) {
+        let is_at_end = room > 0 && out.remaining() == room;
+        if is_at_end && !self.read_finished.load(SeqCst) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         Poll::Ready(Ok(()))

@@ -10,10 +10,10 @@ use tokio::sync::broadcast::error::RecvError;
 use super::running::State;
 use crate::agent::Event;
 
-/// The events of an agent, from [`Handle::events`](crate::Handle::events). Also a [`Stream`].
+/// The events of an agent, from [`Handle::events`](crate::Handle::events). This type implements [`Stream`].
 ///
-/// The first is the event that describes the agent's current state, if there is one yet. A reader that falls more than
-/// 64 events behind loses the oldest. This does not keep the agent running.
+/// The first event describes the agent's current state, if it has reported one yet. A reader that falls more than 64
+/// events behind loses the oldest. A subscription does not keep the agent running.
 pub struct Events(Pin<Box<dyn Stream<Item = Event> + Send + Sync>>);
 
 impl Events {

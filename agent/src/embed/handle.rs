@@ -21,8 +21,8 @@ use crate::local::client_pools::ClientPools;
 use crate::local::handler::{BoxError, Handler};
 use crate::service::Target;
 
-/// A running agent, from [`Builder::start`](crate::Builder::start) or [`Builder::connect`](crate::Builder::connect).
-/// Cheap to clone.
+/// A running agent, from [`Builder::start`](crate::Builder::start) or [`Builder::connect`](crate::Builder::connect). It
+/// is cheap to clone.
 ///
 /// The agent shuts down gracefully when the last `Handle`, [`Registration`] and [`StreamListener`] are dropped.
 ///
@@ -41,7 +41,7 @@ impl Handle {
     /// Waits until the agent has a tunnel. After the first connection, the agent reconnects indefinitely.
     ///
     /// # Errors
-    /// If the first connection was refused or timed out, or the agent was shut down.
+    /// Fails if the first connection was refused or timed out, or the agent was shut down.
     pub async fn connected(&self) -> Result<(), AgentError> {
         let mut state = self.0.state.clone();
         let is_connected =
@@ -53,8 +53,8 @@ impl Handle {
         }
     }
 
-    /// Proxies an endpoint to a service at `addr`: `8000`, `host:8000`, `unix:/run/app.sock` or, for HTTP, a URL. It
-    /// must be empty for a [`ListenerConfig`](crate::config::ListenerConfig) with `destinations`.
+    /// Proxies an endpoint to a service at `addr`: `8000`, `host:8000`, `unix:/run/app.sock` or, for HTTP, a URL.
+    /// `addr` must be empty for a [`ListenerConfig`](crate::config::ListenerConfig) with `destinations`.
     ///
     /// # Errors
     /// See [Adding listeners](Handle#adding-listeners).
@@ -86,7 +86,8 @@ impl Handle {
                 (Target::HttpStreams(Arc::new(pools)), queue)
             }
         };
-        Ok(StreamListener::new(queue, self.register(&listener, Some(target)).await?))
+        let registration = self.register(&listener, Some(target)).await?;
+        Ok(StreamListener::new(queue, registration))
     }
 
     /// Passes an endpoint's requests to a tower service, such as an axum `Router` or tonic's `Routes`.
@@ -115,9 +116,11 @@ impl Handle {
             let message = "must be http for `serve`; accept TCP connections with `listen`";
             return Err(AgentError::Config(Invalid::new("listener.protocol", message)));
         }
-        self.register(&listener, Some(Target::Handler(Handler::new(service, self.0.trusted.clone())))).await
+        let handler = Handler::new(service, self.0.trusted.clone());
+        self.register(&listener, Some(Target::Handler(handler))).await
     }
 
+    /// Builds a listener's service and waits for a node to confirm it. `target`, if given, replaces its address.
     async fn register(
         &self,
         listener: &ResolvedListener,
@@ -127,9 +130,10 @@ impl Handle {
     }
 
     /// Unregisters an endpoint's listener, including one from the configuration. Requests in flight finish. Returns
-    /// false if there is none.
+    /// false if the endpoint has no listener.
     pub async fn remove(&self, endpoint: &str) -> bool {
-        self.0.registry.get(endpoint).is_some_and(|entry| self.0.registry.remove(entry.id))
+        let Some(entry) = self.0.registry.get(endpoint) else { return false };
+        self.0.registry.remove(entry.id)
     }
 
     /// Replaces the token, token file or token provider. Open tunnels switch to the token without reconnecting, before
@@ -146,7 +150,7 @@ impl Handle {
     }
 
     /// Unregisters all listeners, waits up to the grace period for requests and connections to finish, and closes the
-    /// tunnels. Idempotent. Once polled, the shutdown continues even if this future is dropped.
+    /// tunnels. Calling it again is harmless. Once polled, the shutdown continues even if this future is dropped.
     pub async fn shutdown(&self) {
         self.0.shutdown.cancel();
         // `closed` reports the error.
@@ -156,7 +160,7 @@ impl Handle {
     /// Waits until the agent has stopped.
     ///
     /// # Errors
-    /// If it stopped because the first connection failed.
+    /// Fails if the agent stopped because its first connection failed.
     pub async fn closed(&self) -> Result<(), AgentError> {
         self.0.ended().await
     }

@@ -11,10 +11,12 @@ use super::connection::Connection;
 use super::registration::Registration;
 use crate::config::Protocol;
 
-/// Connections that wait to be accepted. Further clients wait for room, and get `service_timeout` if there is none.
+/// The maximum number of connections that wait to be accepted. Further clients wait for room, and get `service_timeout`
+/// if none becomes free.
 const BACKLOG: usize = 128;
 
-/// Accepts the connections of an endpoint, like a `TcpListener`. Created by [`Handle::listen`](crate::Handle::listen).
+/// A listener that accepts the connections of an endpoint, like a `TcpListener`.
+/// [`Handle::listen`](crate::Handle::listen) creates one.
 ///
 /// It keeps the agent running. Dropping it unregisters the endpoint; accepted connections stay open.
 #[derive(Debug)]
@@ -35,10 +37,11 @@ impl StreamListener {
             connection = self.queue.recv() => return connection,
             () = self.registration.closed() => self.queue.close(),
         }
+        // The closed queue still yields the connections that are already in it.
         self.queue.recv().await
     }
 
-    /// The listener's registration. Closing it ends [`accept`](StreamListener::accept).
+    /// Returns the listener's registration. Closing it ends [`accept`](StreamListener::accept).
     pub fn registration(&self) -> &Registration {
         &self.registration
     }

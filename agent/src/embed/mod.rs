@@ -1,4 +1,8 @@
-//! The API for programs that embed an agent: a builder, a handle to the running agent, and its listeners.
+//! The API for programs that embed an agent.
+//!
+//! Start with `builder.rs`, which spawns the agent's task (`running.rs`) and returns a [`Handle`] to it. The handle
+//! turns [`ListenOptions`] into a [`Registration`], or into a [`StreamListener`] that yields each [`Connection`]. It
+//! also subscribes to [`Events`]. Requests reach the program's own services through the `local` module.
 
 #[cfg(feature = "axum")]
 mod axum;

@@ -17,48 +17,51 @@ const KEY: &str = "listener";
 #[must_use]
 pub struct ListenOptions {
     config: ListenerConfig,
-    /// `allow_ips` was called, so an empty list is a mistake.
+    /// Whether `allow_ips` was called, in which case an empty list is a mistake.
     restricted: bool,
 }
 
 impl ListenOptions {
-    /// A listener for HTTP requests and WebSockets.
+    /// Returns the options of a listener for HTTP requests and WebSockets.
     pub fn http(endpoint: impl Into<String>) -> Self {
         ListenerConfig::new(endpoint, "", Protocol::Http).into()
     }
 
-    /// A listener for TCP connections.
+    /// Returns the options of a listener for TCP connections.
     pub fn tcp(endpoint: impl Into<String>) -> Self {
         ListenerConfig::new(endpoint, "", Protocol::Tcp).into()
     }
 
-    /// Host names to claim, such as `shop.example.org` or `*.shop.example.org`. The token or a plugin must grant them.
+    /// Sets the host names to claim, such as `shop.example.org` or `*.shop.example.org`. The token or a plugin must
+    /// grant them.
     pub fn hosts(mut self, hosts: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.config.hosts = hosts.into_iter().map(Into::into).collect();
         self
     }
 
-    /// The public port to open on every node for a TCP listener, or 0 for any.
+    /// Sets the public port to open on every node for a TCP listener, or 0 for any.
     pub fn remote_port(mut self, port: u16) -> Self {
         self.config.remote_port = if port == 0 { "auto".into() } else { port.to_string() };
         self
     }
 
-    /// From 0 (preferred) to 255. The listener gets traffic only while the endpoint has no usable upstream with a lower
-    /// number.
+    /// Sets the priority, from 0 (preferred) to 255. The listener gets traffic only while the endpoint has no usable
+    /// upstream with a lower number.
     pub fn priority(mut self, priority: u8) -> Self {
         self.config.priority = priority;
         self
     }
 
-    /// The client addresses and CIDR ranges that may reach the listener. Nodes enforce this. An empty list is an error.
+    /// Sets the client addresses and CIDR ranges that may reach the listener. Nodes enforce this. An empty list is an
+    /// error.
     pub fn allow_ips(mut self, ranges: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.config.allow_ips = ranges.into_iter().map(Into::into).collect();
         self.restricted = true;
         self
     }
 
-    /// The time limit for response headers, or for TCP, to connect. The default is 60 seconds; zero disables it.
+    /// Sets the time limit for the response headers, or for connecting if the listener is for TCP. The default is 60
+    /// seconds; zero disables it.
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.config.timeout = Some(HumanDuration::saturating(timeout));
         self
@@ -86,7 +89,7 @@ impl ListenOptions {
             let message = "needs a service with an address; use `forward`, or remove it";
             return Err(Invalid::new(format!("{KEY}.{name}"), message));
         }
-        // Never connected to. It is the service's name for `host_header: service`.
+        // Nothing connects to this address. It only names the service for `host_header: service`.
         self.resolve("localhost:80", defaults)
     }
 }

@@ -35,6 +35,7 @@ impl Registration {
         };
         let registration = Registration { agent: agent.clone(), id, endpoint, status };
         let mut pending = RemoveOnDrop(Some(&registration));
+
         let within = agent.config.connect.timeout.get();
         tokio::select! {
             biased;
@@ -42,6 +43,7 @@ impl Registration {
             response = registration.first_response() => response?,
             () = sleep(within) => return Err(AgentError::ConnectTimeout { within, last: last_failure(agent) }),
         }
+
         pending.0 = None;
         drop(pending);
         Ok(registration)
@@ -56,23 +58,24 @@ impl Registration {
         }
     }
 
-    /// The endpoint.
+    /// Returns the ID of the listener's endpoint.
     pub fn endpoint(&self) -> &str {
         self.endpoint.as_str()
     }
 
-    /// The URL that selects the endpoint by itself, if the node knows one (`proxy.public_url`, or a granted host).
+    /// Returns the URL that selects the endpoint by itself, if the node knows one (`proxy.public_url`, or a granted
+    /// host).
     pub fn url(&self) -> Option<String> {
         self.status.borrow().public.url.clone()
     }
 
-    /// Where clients reach the endpoint, as a node last reported it. [`Public::refused`] is set while a node refuses
-    /// the listener after a reconnect; the agent keeps retrying.
+    /// Returns where clients reach the endpoint, as a node last reported it. [`Public::refused`] is set while a node
+    /// refuses the listener after a reconnect; the agent keeps retrying.
     pub fn public(&self) -> Public {
         self.status.borrow().public.clone()
     }
 
-    /// Unregisters the listener. Requests in flight finish, and no new ones are served. Idempotent.
+    /// Unregisters the listener. Requests in flight finish, and no new ones are served. Calling it again is harmless.
     pub async fn close(&self) {
         self.remove();
     }
@@ -83,7 +86,7 @@ impl Registration {
 
     /// Waits until the listener is unregistered, or the agent has stopped.
     pub async fn closed(&self) {
-        // Fails only if the listener is gone.
+        // The wait fails only if the listener is gone, which counts as closed too.
         let _ = self.status.clone().wait_for(|status| status.removed).await;
     }
 }
@@ -94,6 +97,7 @@ impl fmt::Debug for Registration {
     }
 }
 
+/// A guard that unregisters a listener unless it has been emptied first.
 struct RemoveOnDrop<'a>(Option<&'a Registration>);
 
 impl Drop for RemoveOnDrop<'_> {
@@ -104,7 +108,7 @@ impl Drop for RemoveOnDrop<'_> {
     }
 }
 
-/// The reason why no node has responded.
+/// Returns the reason why no node has responded.
 fn last_failure(agent: &Running) -> String {
     match &*agent.state.borrow() {
         State::Running {

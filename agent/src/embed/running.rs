@@ -13,7 +13,7 @@ use crate::local::client_addr::TrustedProxies;
 use crate::registry::Registry;
 use crate::service::factory::ServiceFactory;
 
-/// Events buffered for a slow reader.
+/// The number of events that are buffered for a slow reader.
 const MAX_EVENTS: usize = 64;
 
 /// A running agent. Dropping this shuts it down gracefully.
@@ -28,16 +28,19 @@ pub(super) struct Running {
     pub(super) state: watch::Receiver<State>,
 }
 
+/// The state that the agent's task publishes to its handles.
 pub(super) enum State {
     Running {
         events: broadcast::Sender<Event>,
-        /// The last `Connected` while there is a tunnel, else the last event.
+        /// The event that a new subscriber gets first: the last `Connected` while there is a tunnel, and otherwise the
+        /// last event.
         current: Option<Event>,
     },
     Ended(Result<(), AgentError>),
 }
 
 impl Running {
+    /// Runs `agent` in a new task on the current runtime.
     pub(super) fn spawn(agent: Agent, config: AgentConfig, trusted: TrustedProxies) -> Running {
         let (sender, state) =
             watch::channel(State::Running { events: broadcast::Sender::new(MAX_EVENTS), current: None });
@@ -46,7 +49,8 @@ impl Running {
         let factory = agent.factory.clone();
         let cluster = agent.cluster.clone();
         let reporter = Reporter { state: sender, registry: registry.clone(), error: None };
-        // Detached, so that it can drain after the last handle is gone. Handles await it through `state`.
+
+        // The task is detached, so that it can drain after the last handle is gone. Handles await it through `state`.
         tokio::spawn(reporter.run(agent, shutdown.clone()));
         Running { config, trusted, factory, registry, cluster, shutdown, state }
     }
@@ -77,7 +81,8 @@ impl Drop for Running {
     }
 }
 
-/// Publishes the agent's state. Reports the end on drop, so that it also does when the runtime shuts down.
+/// The publisher of the agent's state. It reports the end when it is dropped, which also covers a runtime that shuts
+/// down.
 struct Reporter {
     state: watch::Sender<State>,
     registry: Registry,
@@ -93,7 +98,7 @@ impl Reporter {
     fn report(&self, event: Event) {
         self.state.send_modify(|state| {
             let State::Running { events, current } = state else { return };
-            // Fails only if nobody is subscribed.
+            // Sending fails only if nobody is subscribed.
             let _ = events.send(event.clone());
             // A failure to open a second tunnel leaves the agent connected.
             if !matches!((&*current, &event), (Some(Event::Connected { .. }), Event::Failed { .. })) {
@@ -105,7 +110,8 @@ impl Reporter {
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.state.send_replace(State::Ended(self.error.take().map_or(Ok(()), Err)));
+        let result = self.error.take().map_or(Ok(()), Err);
+        self.state.send_replace(State::Ended(result));
         self.registry.close();
     }
 }

@@ -24,7 +24,7 @@ pub enum DialError {
     /// Connecting, or waiting for the response, timed out.
     #[error("connect to {0}: no response within {1:?}")]
     Late(String, Duration),
-    /// The server or client certificate was rejected. Retryable only if it is not valid yet.
+    /// The server or client certificate was rejected. A retry can help only if the certificate is not valid yet.
     #[error("connect to {0}: certificate not accepted: {1}{hint}", hint = for_certificate(.1))]
     Certificate(String, #[source] io::Error),
     /// The response was not HTTP, or the connection closed before it was complete.
@@ -47,8 +47,9 @@ pub enum DialError {
 }
 
 impl DialError {
-    /// A stable code for programs: the node's own, such as `invalid_token`, or `invalid_config`, `connect_failed`,
-    /// `connect_timeout`, `certificate_rejected`, or `handshake_refused` for a response without a code.
+    /// Returns a stable code for programs. It is either the node's own, such as `invalid_token`, or `invalid_config`,
+    /// `connect_failed`, `connect_timeout`, `certificate_rejected`, or `handshake_refused` for a response without a
+    /// code.
     pub fn code(&self) -> &str {
         match self {
             DialError::Url(_) => "invalid_config",
@@ -59,7 +60,7 @@ impl DialError {
         }
     }
 
-    /// Copies the error. That of hyper cannot be copied, and keeps only its message.
+    /// Copies the error. A `hyper::Error` cannot be copied, so only its message is kept.
     pub(super) fn duplicate(&self) -> DialError {
         match self {
             DialError::Url(url) => DialError::Url(url.clone()),
@@ -92,9 +93,10 @@ impl DialError {
                     | AlertDescription::CloseNotify
             ))
         );
-        match is_certificate(&error) && !transient {
-            true => DialError::Certificate(name, error),
-            false => DialError::Connect(name, error),
+        if is_certificate(&error) && !transient {
+            DialError::Certificate(name, error)
+        } else {
+            DialError::Connect(name, error)
         }
     }
 
@@ -123,18 +125,27 @@ impl DialError {
     }
 }
 
-/// Builds the error for a response other than 101, from a node or an intermediary.
+/// Builds the error for a response other than 101, from a node or an intermediary. `forwards` is as in
+/// [`DialError::Refused`].
 pub(crate) fn refused(status: StatusCode, headers: &HeaderMap, body: &[u8], forwards: bool) -> DialError {
-    let json = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
-    let message = match json["agent_url"].as_str().filter(|url| is_plain_url(url)) {
-        Some(url) => Some(format!("{AGENT_URL_PREFIX}{url}")),
-        None => json["error"].as_str().map(str::to_owned),
-    };
-    let plain = || std::str::from_utf8(body).ok().filter(|text| is_one_line(text)).map(str::to_owned);
-    let message = message.or_else(plain);
-    let message = message.unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_lowercase());
+    let message =
+        body_message(body).unwrap_or_else(|| status.canonical_reason().unwrap_or("refused").to_lowercase());
     let code = headers.get(headers::ERROR).and_then(|code| code.to_str().ok()).map(str::to_owned);
     DialError::Refused { status, message, by_node: headers.contains_key(headers::ERROR), forwards, code }
+}
+
+/// Returns what the body of a refusal says, if it is fit for an error message.
+fn body_message(body: &[u8]) -> Option<String> {
+    let json = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
+    if let Some(url) = json["agent_url"].as_str()
+        && is_plain_url(url)
+    {
+        return Some(format!("{AGENT_URL_PREFIX}{url}"));
+    }
+    if let Some(error) = json["error"].as_str() {
+        return Some(error.to_owned());
+    }
+    std::str::from_utf8(body).ok().filter(|text| is_one_line(text)).map(str::to_owned)
 }
 
 /// Copies an error with what its hint depends on: its kind, and the TLS error within.

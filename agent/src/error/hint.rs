@@ -6,22 +6,30 @@ use std::io;
 use http::StatusCode;
 use tokio_rustls::rustls::{self, AlertDescription, CertificateError};
 
-/// In the message of a refusal, it precedes the URL that the node has named for agents.
+/// The start of a refusal's message if the node has named another URL for agents. That URL follows.
 pub(super) const AGENT_URL_PREFIX: &str = "that address is for clients; use --connect.url ";
 
 /// Returns a hint for an error or one of its sources, or an empty string if none is known.
 pub fn advice(error: &(dyn Error + 'static)) -> &'static str {
     let mut cause = Some(error);
     while let Some(error) = cause {
-        let of_io = |error| [for_certificate(error), for_connect(error)];
-        let of_io = error.downcast_ref::<io::Error>().map(innermost).map(of_io).unwrap_or_default();
-        let for_http = error.downcast_ref::<hyper::Error>().map(for_http);
-        if let Some(advice) = of_io.into_iter().chain(for_http).find(|advice| !advice.is_empty()) {
-            return advice;
+        let hint = own_hint(error);
+        if !hint.is_empty() {
+            return hint;
         }
         cause = error.source();
     }
     ""
+}
+
+/// Returns the hint for an error itself, regardless of its sources.
+fn own_hint(error: &(dyn Error + 'static)) -> &'static str {
+    if let Some(error) = error.downcast_ref::<io::Error>() {
+        let error = innermost(error);
+        let hint = for_certificate(error);
+        return if hint.is_empty() { for_connect(error) } else { hint };
+    }
+    error.downcast_ref::<hyper::Error>().map(for_http).unwrap_or_default()
 }
 
 /// Unwraps nested I/O errors.
@@ -32,7 +40,7 @@ fn innermost(mut error: &io::Error) -> &io::Error {
     error
 }
 
-/// The hint for a TCP or TLS error.
+/// Returns the hint for a TCP or TLS error.
 pub(crate) fn for_connect(error: &io::Error) -> &'static str {
     match tls(error) {
         Some(rustls::Error::InvalidMessage(_)) => " (the port does not speak TLS: use http://)",
@@ -60,7 +68,7 @@ pub(crate) fn for_connect(error: &io::Error) -> &'static str {
     }
 }
 
-/// The hint for a certificate error.
+/// Returns the hint for a certificate error.
 pub(crate) fn for_certificate(error: &io::Error) -> &'static str {
     match tls(error) {
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
@@ -77,7 +85,7 @@ pub(crate) fn for_certificate(error: &io::Error) -> &'static str {
     }
 }
 
-/// The hint for an alert with which a server refuses the certificate that it was sent (RFC 8446, section 6.2).
+/// Returns the hint for an alert with which a server refuses the certificate that it was sent (RFC 8446, section 6.2).
 fn for_client_certificate(error: &io::Error) -> Option<&'static str> {
     let rustls::Error::AlertReceived(alert) = tls(error)? else { return None };
     Some(match alert {
@@ -99,7 +107,7 @@ fn for_client_certificate(error: &io::Error) -> Option<&'static str> {
     })
 }
 
-/// The hint for a missing or non-HTTP response on a plaintext connection.
+/// Returns the hint for a missing or non-HTTP response on a plaintext connection.
 pub(crate) fn for_http(error: &hyper::Error) -> &'static str {
     if error.is_parse() {
         " (the response is not HTTP: if the port uses TLS, use https://)"
@@ -110,8 +118,8 @@ pub(crate) fn for_http(error: &hyper::Error) -> &'static str {
     }
 }
 
-/// Like [`for_http`], over TLS. In TLS 1.3 a server that requires a client certificate closes only after the handshake
-/// (RFC 8446, section 4.4.2.4), and its alert may be lost with the connection.
+/// Returns the hint for a missing or non-HTTP response over TLS. In TLS 1.3 a server that requires a client certificate
+/// closes only after the handshake (RFC 8446, section 4.4.2.4), and its alert may be lost with the connection.
 pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     if let Some(hint) = causes.find_map(|cause| for_client_certificate(innermost(cause.downcast_ref()?))) {
@@ -123,7 +131,7 @@ pub(crate) fn for_https(error: &hyper::Error) -> &'static str {
     }
 }
 
-/// The hint for a handshake response other than 101.
+/// Returns the hint for a handshake response other than 101. The arguments are the fields of `DialError::Refused`.
 pub(crate) fn for_refusal(
     status: StatusCode,
     code: Option<&str>,
@@ -181,7 +189,7 @@ pub(crate) fn for_refusal(
         _ if !by_node && forwards && !status.is_server_error() => {
             " (rejected by a plugin on the node, or by an intermediary)"
         }
-        // A TLS port's response to plain HTTP.
+        // A TLS port responds like this to plain HTTP.
         400 if !by_node => {
             " (if the port uses TLS, use https://; otherwise check the address and any intermediary)"
         }
@@ -216,7 +224,7 @@ pub(crate) fn is_certificate(error: &io::Error) -> bool {
     )
 }
 
-/// Whether the server's certificate begins after this machine's time.
+/// Whether the server's certificate becomes valid only after the time on this machine's clock.
 pub(crate) fn is_not_valid_yet(error: &io::Error) -> bool {
     matches!(
         tls(error),
@@ -226,6 +234,7 @@ pub(crate) fn is_not_valid_yet(error: &io::Error) -> bool {
     )
 }
 
+/// Returns the TLS error that an I/O error wraps, if any.
 fn tls(error: &io::Error) -> Option<&rustls::Error> {
     error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>())
 }

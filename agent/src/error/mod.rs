@@ -1,4 +1,7 @@
 //! Errors that keep an agent or a forwarder from running.
+//!
+//! Start with [`AgentError`]. `dial.rs` has the errors of one connection attempt, and `hint.rs` the advice that their
+//! messages end with.
 
 pub(crate) mod dial;
 pub(crate) mod hint;
@@ -93,9 +96,9 @@ pub enum AgentError {
 }
 
 impl AgentError {
-    /// A stable code for programs: the node's own, such as `invalid_token` or `endpoint_not_permitted`, one of
-    /// [`DialError::code`], or `invalid_config`, `bind_failed`, `thread_failed`, `tunnel_failed`, `connect_timeout`,
-    /// `token_provider_failed`, `duplicate_listener` or `closed`.
+    /// Returns a stable code for programs. It is either the node's own, such as `invalid_token` or
+    /// `endpoint_not_permitted`, one of [`DialError::code`], or `invalid_config`, `bind_failed`, `thread_failed`,
+    /// `tunnel_failed`, `connect_timeout`, `token_provider_failed`, `duplicate_listener` or `closed`.
     pub fn code(&self) -> &str {
         match self {
             AgentError::NoListeners
@@ -141,7 +144,7 @@ impl AgentError {
             AgentError::ConnectTimeout { within, last } => {
                 AgentError::ConnectTimeout { within: *within, last: last.clone() }
             }
-            // Loses its cause, but never stops an agent: it is retried.
+            // The cause is lost here, which is harmless: a session error is retried, so it never stops an agent.
             AgentError::Session(_) => SessionError::Closed.into(),
             AgentError::TokenProvider(message) => AgentError::TokenProvider(message.clone()),
             AgentError::DuplicateListener(endpoint) => AgentError::DuplicateListener(endpoint.clone()),
@@ -185,6 +188,7 @@ impl AgentError {
         matches!(self, AgentError::ConnectTimeout { .. })
     }
 
+    /// Whether another attempt at the first connection may succeed.
     pub(crate) fn is_retryable(&self) -> bool {
         match self {
             AgentError::Dial(e) => e.is_retryable(),

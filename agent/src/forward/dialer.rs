@@ -10,17 +10,18 @@ use crate::dial::Purpose;
 use crate::dial::cluster::{Cluster, Credentials};
 use crate::error::{AgentError, DialError};
 
-/// Opens TCP connections to endpoints, through the proxy port of the cluster.
+/// A client that opens TCP connections to endpoints, through the proxy port of the cluster.
 pub struct Dialer {
     pub(super) cluster: Cluster,
     timeout: Duration,
 }
 
 impl Dialer {
-    /// Creates a dialer without connecting. `connect.url` is the proxy port, usually behind a load balancer.
+    /// Creates a dialer without connecting. `connect.url` is the proxy port, usually behind a load balancer. If both
+    /// are set, `token_file` wins over `token`.
     ///
     /// # Errors
-    /// If the configuration cannot work, or a file that it names cannot be read. `token_file` wins over `token`.
+    /// Fails if the configuration cannot work, or a file that it names cannot be read.
     pub fn new(connect: &ConnectConfig) -> Result<Dialer, AgentError> {
         connect.check_usable().map_err(AgentError::Config)?;
         Ok(Dialer { cluster: Cluster::new(connect)?, timeout: connect.timeout.into() })
@@ -38,15 +39,17 @@ impl Dialer {
     /// aborts the service's connection too.
     ///
     /// # Errors
-    /// If the cluster or the endpoint is unreachable, or access is denied.
+    /// Fails if the cluster or the endpoint is unreachable, or access is denied.
     pub async fn dial(&self, endpoint: &EndpointId) -> Result<BoxIo, AgentError> {
         self.dial_as(endpoint, None, &Credentials::default()).await
     }
 
-    /// Like [`Dialer::dial`], to `HOST:PORT` behind a listener with `destinations`. The agent resolves the host.
+    /// Opens a connection like [`Dialer::dial`], but to `HOST:PORT` behind a listener with `destinations`. The agent
+    /// resolves the host.
     ///
     /// # Errors
-    /// Also if the destination is invalid, or has the code `destination_not_allowed`.
+    /// Fails in the same cases as [`Dialer::dial`], and if the destination is invalid. A destination that the listener
+    /// does not allow fails with the code `destination_not_allowed`.
     pub async fn dial_to(&self, endpoint: &EndpointId, destination: &str) -> Result<BoxIo, AgentError> {
         let destination = parse_destination("destination", destination).map_err(AgentError::Config)?;
         self.dial_as(endpoint, Some(destination), &Credentials::default()).await

@@ -19,10 +19,10 @@ use tracing::{debug, warn};
 use super::unix::UnixPort;
 use crate::config::ProxyAddr;
 
-/// Concurrent connections per port; further ones are closed. Bounds the resources that a runaway local program can
-/// consume here and on the node.
+/// The limit on concurrent connections per port, beyond which new ones are closed. It bounds the resources that a
+/// runaway local program can consume here and on the node.
 const LIMITS: LimiterConfig = LimiterConfig { max: 10_000, address_share: 1.0, reserve: 0 };
-/// Time to wait for aborted connections to close.
+/// The time to wait for aborted connections to close.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A bound TCP port or Unix socket.
@@ -51,7 +51,7 @@ impl LocalListener {
         }
     }
 
-    /// The address of a TCP port.
+    /// Returns the address of a TCP port, or `None` for a Unix socket.
     pub(super) fn addr(&self) -> Option<SocketAddr> {
         match self {
             LocalListener::Tcp { listener, .. } => listener.local_addr().ok(),
@@ -60,7 +60,8 @@ impl LocalListener {
         }
     }
 
-    /// Also listens on `::1` for `localhost`, which clients resolve to either. As with `ssh -L`, one is enough.
+    /// Makes a port on `localhost` listen on `::1` too, since clients resolve that name to either address. As with `ssh
+    /// -L`, a failure is not fatal.
     pub(super) async fn add_ipv6_loopback(&mut self) {
         let Some(ipv4) = self.addr() else { return };
         let LocalListener::Tcp { is_localhost: true, ipv6, .. } = self else { return };

@@ -25,6 +25,7 @@ pub(super) async fn prevent(cluster: &mut Cluster, config: &ForwardConfig) -> Re
     Ok(())
 }
 
+/// Whether a connection to this host and port would reach the forwarder itself.
 async fn is_own((host, port): (&str, u16), config: &ForwardConfig) -> bool {
     let own = listeners_on(port, config);
     if own.is_empty() {
@@ -42,6 +43,7 @@ fn listeners_on(port: u16, config: &ForwardConfig) -> Vec<LocalAddr> {
         .collect()
 }
 
+/// Whether a socket that listens on `local` receives the connections to `addr`, given that their ports are equal.
 fn accepts(local: &LocalAddr, addr: SocketAddr) -> bool {
     let own = local.addr.socket().ip();
     let ip = addr.ip().to_canonical();

@@ -1,4 +1,8 @@
 //! Forwarding to endpoints: [`Forwarder`] for `piko forward`, and [`Dialer`] for programs.
+//!
+//! Start with [`Forwarder::bind`], which binds the local sockets (`listen.rs`, `unix.rs`) after `loops.rs` has ruled
+//! out that the forwarder dials itself. Each TCP connection, UDP flow (`udp.rs`) or proxy request (`proxy/`) then
+//! reaches the cluster through `dialer.rs`.
 
 mod dialer;
 mod listen;
@@ -26,7 +30,7 @@ pub use dialer::Dialer;
 use listen::{LocalListener, bind_udp_on_ipv6_loopback};
 use proxy::Proxy;
 
-/// Bound local ports, which forward once [`Forwarder::run`] is called.
+/// A set of bound local ports, which forward once [`Forwarder::run`] is called.
 pub struct Forwarder {
     dialer: Arc<Dialer>,
     ports: Vec<(LocalListener, Arc<Remote>)>,
@@ -49,10 +53,10 @@ struct BoundUdpPort {
 }
 
 impl Forwarder {
-    /// Binds every port, or none. Must be called inside a runtime.
+    /// Binds every port, or none. It must be called inside a Tokio runtime.
     ///
     /// # Errors
-    /// If the configuration is invalid, or a port cannot be bound.
+    /// Fails if the configuration is invalid, or a port cannot be bound.
     pub async fn bind(config: &ForwardConfig) -> Result<Forwarder, AgentError> {
         let wanted = config.resolve().map_err(AgentError::Config)?;
         if wanted.is_empty() && config.proxies.is_empty() {
@@ -61,6 +65,7 @@ impl Forwarder {
         let mut dialer = Dialer::new(&config.connect())?.keep_alive();
         loops::prevent(&mut dialer.cluster, config).await.map_err(AgentError::Config)?;
         let dialer = Arc::new(dialer);
+
         let mut ports = Vec::new();
         let mut proxies = Vec::new();
         let mut udp_ports = Vec::new();
@@ -84,6 +89,7 @@ impl Forwarder {
                 ports.push((listener, Arc::new(Remote { endpoint, destination })));
             }
         }
+
         for (i, proxy) in config.proxies.iter().enumerate() {
             let (addr, endpoint) = proxy.resolve(i).map_err(AgentError::Config)?;
             let failed = |source| AgentError::Bind {
@@ -94,7 +100,8 @@ impl Forwarder {
             let listener = LocalListener::bind(&addr).await.map_err(failed)?;
             proxies.push((listener, Arc::new(Proxy::new(dialer.clone(), endpoint, addr.is_local()))));
         }
-        // Last, so that a port that is configured on `[::1]` takes precedence.
+
+        // The IPv6 loopback is bound last, so that a port that is configured on `[::1]` takes precedence.
         for (listener, _) in &mut ports {
             listener.add_ipv6_loopback().await;
         }
@@ -107,7 +114,8 @@ impl Forwarder {
         Ok(Forwarder { dialer, ports, proxies, udp_ports })
     }
 
-    /// The bound address and endpoint of each port, TCP before UDP. A port on `localhost` is listed once, as 127.0.0.1.
+    /// Returns the bound address and endpoint of each port, TCP before UDP. A port on `localhost` is listed once, as
+    /// 127.0.0.1.
     pub fn ports(&self) -> Vec<(SocketAddr, EndpointId)> {
         let tcp = self
             .ports
@@ -118,7 +126,8 @@ impl Forwarder {
         tcp.chain(self.udp_ports.iter().filter_map(udp)).collect()
     }
 
-    /// The bound address of each proxy, in the order of the configuration: `127.0.0.1:1080` or `unix:/run/piko.sock`.
+    /// Returns the bound address of each proxy, in the order of the configuration: `127.0.0.1:1080` or
+    /// `unix:/run/piko.sock`.
     pub fn proxies(&self) -> Vec<String> {
         self.proxies.iter().map(|(listener, _)| listener.to_string()).collect()
     }
@@ -148,6 +157,7 @@ impl Forwarder {
     }
 }
 
+/// Connects a local TCP connection to its endpoint, and copies in both directions.
 async fn forward(near: AbortOnDrop, remote: Arc<Remote>, dialer: Arc<Dialer>) {
     let Remote { endpoint, destination } = &*remote;
     let credentials = Credentials { tenant: endpoint.tenant.clone(), token: None };

@@ -17,15 +17,15 @@ use tracing::{debug, info, warn};
 use super::dialer::Dialer;
 use crate::datagram;
 
-/// Concurrent flows per socket. A further one replaces the longest idle.
+/// The limit on concurrent flows per socket. A further one replaces the longest idle.
 const LIMITS: LimiterConfig = LimiterConfig { max: 1_000, address_share: 1.0, reserve: 0 };
-/// Datagrams that a flow queues for the cluster. Further ones are dropped.
+/// The maximum number of datagrams that a flow queues for the cluster. Further ones are dropped.
 const MAX_QUEUED: usize = 256;
-/// Bytes that a flow queues for the cluster.
+/// The maximum number of bytes that a flow queues for the cluster.
 const MAX_QUEUED_BYTES: usize = 256 << 10;
 /// A flow ends after this long without a datagram in either direction.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time to wait for a flow's connection to close.
+/// The time to wait for a flow's connection to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A framed datagram, and its share of [`MAX_QUEUED_BYTES`].
@@ -40,7 +40,7 @@ struct Queue {
 }
 
 impl Queue {
-    /// Drops the datagram if the queue is full.
+    /// Queues a datagram, or drops it if the queue is full.
     fn offer(&self, frame: Vec<u8>) {
         self.activity.received();
         if let Ok(permit) = self.bytes.clone().try_acquire_many_owned(frame.len() as u32) {
@@ -116,7 +116,7 @@ struct Flow {
     addrs: FlowAddrs,
     queued: mpsc::Receiver<Queued>,
     activity: Arc<Activity>,
-    /// Canceled on eviction, so that a flow that is stuck in a dial or a write does not outlive its permit.
+    /// This is canceled on eviction, so that a flow that is stuck in a dial or a write does not outlive its permit.
     ended: CancellationToken,
 }
 

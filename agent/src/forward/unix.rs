@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
 const BACKLOG: u32 = 1024;
-/// Delay after a failed `accept`, which most likely lacked a file descriptor.
+/// The delay after a failed `accept`, which most likely lacked a file descriptor.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A socket that only its owner can open. Its file is removed on drop.
@@ -23,7 +23,7 @@ pub(super) struct UnixPort {
 }
 
 impl UnixPort {
-    /// Replaces a socket that a crashed process has left behind, but no other file.
+    /// Binds the socket. It replaces a socket that a crashed process has left behind, but no other file.
     pub(super) async fn bind(path: &Path) -> io::Result<UnixPort> {
         let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
         if is_socket
@@ -33,7 +33,7 @@ impl UnixPort {
         }
         let socket = UnixSocket::new_stream()?;
         socket.bind(path)?;
-        // Before `listen`, so that nobody can connect under the umask's permissions.
+        // The mode is set before `listen`, so that nobody can connect under the umask's permissions.
         fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
         Ok(UnixPort { listener: socket.listen(BACKLOG)?, path: path.to_owned() })
     }
@@ -48,7 +48,7 @@ impl UnixPort {
             while connections.try_join_next().is_some() {}
             match accepted {
                 Ok((stream, _)) if connections.len() < max => {
-                    drop(connections.spawn(serve(AbortOnDrop::new(Box::new(stream)))))
+                    connections.spawn(serve(AbortOnDrop::new(Box::new(stream))));
                 }
                 Ok(_) => debug!("too many connections"),
                 Err(error) => {

@@ -12,7 +12,7 @@ use http::HeaderMap;
 use ipnet::IpNet;
 use piko_units::Invalid;
 
-/// Maximum `X-Forwarded-For` entries to examine, as on a node.
+/// The maximum number of `X-Forwarded-For` entries to examine, as on a node.
 const MAX_HOPS: usize = 64;
 
 /// The address of a request's client, in the extensions of every request that
@@ -28,7 +28,7 @@ impl ClientAddr {
         ClientAddr(addr.unwrap_or((Ipv4Addr::UNSPECIFIED, 0).into()))
     }
 
-    /// The IP address.
+    /// Returns the client's IP address, without the port.
     pub fn ip(&self) -> IpAddr {
         self.0.ip()
     }
@@ -62,9 +62,9 @@ impl TrustedProxies {
         ranges.iter().enumerate().map(parse).collect::<Result<_, _>>().map(TrustedProxies)
     }
 
-    /// Walks `X-Forwarded-For` from right to left, up to the first untrusted address.
+    /// Returns the client's address, by walking `X-Forwarded-For` from right to left up to the first untrusted address.
     pub(crate) fn client(&self, headers: &HeaderMap) -> Option<SocketAddr> {
-        // The node folds the header into one line. Only its end need be text.
+        // The node folds the header into one line. It is read as bytes, since only its end needs to be valid text.
         let line = headers.get_all("x-forwarded-for").into_iter().next_back()?;
         let mut client = None;
         for ip in line.as_bytes().rsplit(|byte| *byte == b',').take(MAX_HOPS).map_while(address) {
@@ -77,7 +77,8 @@ impl TrustedProxies {
     }
 }
 
-/// `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]` or `[2001:db8::1]:80`.
+/// Parses an entry of `X-Forwarded-For`, such as `192.0.2.1`, `192.0.2.1:80`, `2001:db8::1`, `[2001:db8::1]` or
+/// `[2001:db8::1]:80`.
 pub(crate) fn address(item: &[u8]) -> Option<IpAddr> {
     let item = str::from_utf8(item.trim_ascii()).ok()?;
     let with_port = |_| item.parse::<SocketAddr>().map(|addr| addr.ip());

@@ -11,7 +11,7 @@ use super::client_addr::TrustedProxies;
 use crate::config::HttpClientConfig;
 use crate::pool_map::PoolMap;
 
-/// Maximum clients whose connections are kept alive.
+/// The maximum number of clients whose connections are kept alive.
 const MAX_CLIENTS: usize = 4096;
 
 /// The pools of one listener.
@@ -33,14 +33,15 @@ impl ClientPools {
         ClientPools { connect, config, threads, trusted, pools: PoolMap::new(MAX_CLIENTS) }
     }
 
-    /// The pool for the client of a request.
+    /// Returns the pool for the client of a request.
     pub(crate) fn get(&self, headers: &HeaderMap) -> Arc<Pool> {
         let client = self.trusted.client(headers);
         self.pools.get_or_create(client, || {
             let connect = self.connect.clone();
             let pool =
                 Pool::custom(Arc::new(move || connect(client)), self.config.idle_limits(), self.threads);
-            // Otherwise every client would wait once to see whether its idle connection closes.
+            // Idle connections are marked as reusable up front, or every client would wait once to see whether its own
+            // closes.
             pool.record_idle_reuse(true);
             pool
         })

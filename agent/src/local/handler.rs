@@ -60,7 +60,7 @@ impl Handler {
         Handler { call: Arc::new(call), trusted }
     }
 
-    /// The client of a request.
+    /// Returns the address of a request's client.
     pub(crate) fn client(&self, headers: &HeaderMap) -> ClientAddr {
         ClientAddr::or_unspecified(self.trusted.client(headers))
     }
@@ -78,16 +78,20 @@ impl Handler {
             extensions.insert(axum::extract::ConnectInfo(client));
             extensions.insert(axum::extract::ConnectInfo(client.0));
         }
-        // The panic hook has reported a panic.
+        // A panic needs no log line here, because the panic hook has reported it.
         let called = AssertUnwindSafe(async { (self.call)(request).await }).catch_unwind().await;
-        called.map_err(|_| AgentFailure::Closed)?.map_err(|error| {
-            debug!(%error, "service failed");
-            AgentFailure::Closed
-        })
+        match called {
+            Ok(Ok(response)) => Ok(response),
+            Ok(Err(error)) => {
+                debug!(%error, "service failed");
+                Err(AgentFailure::Closed)
+            }
+            Err(_panic) => Err(AgentFailure::Closed),
+        }
     }
 
-    /// A pool of in-memory HTTP/1.1 connections to the service, for one request. Upgrades need it: frameworks take the
-    /// upgraded connection from hyper's `OnUpgrade`, which only hyper's server can create.
+    /// Returns a pool of in-memory HTTP/1.1 connections to the service, for one request. Upgrades need it: frameworks
+    /// take the upgraded connection from hyper's `OnUpgrade`, which only hyper's server can create.
     pub(crate) fn over_http1(&self, headers: &HeaderMap) -> Pool {
         let handler = self.clone();
         let client = self.client(headers);
@@ -95,6 +99,7 @@ impl Handler {
         Pool::custom(Arc::new(connect), IdleLimits::default(), 1)
     }
 
+    /// Opens an in-memory connection, and serves the handler on its other end.
     fn connect(self, client: ClientAddr) -> BoxIo {
         let (near, far) = duplex(IN_PROCESS_BUFFER);
         let service = service_fn(move |request: Request<_>| {
@@ -106,7 +111,7 @@ impl Handler {
         });
         let mut builder = http1::Builder::new();
         let serving = builder.max_headers(MAX_HEADERS).serve_connection(TokioIo::new(far), service);
-        // Ends with the upgrade, or when `near` is dropped.
+        // The task ends with the upgrade, or when `near` is dropped.
         tokio::spawn(serving.with_upgrades());
         Box::new(near)
     }

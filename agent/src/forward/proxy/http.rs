@@ -92,7 +92,7 @@ impl Connection<'_> {
         response.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 
-    /// `None` closes the connection without a response.
+    /// Handles one request. Returning `None` closes the connection without a response.
     async fn handle(&self, mut request: Request<Incoming>) -> Result<Option<Response<Body>>, Refusal> {
         let destination = destination(&request).inspect_err(Refusal::log)?;
         let login = basic_login(request.headers());
@@ -133,7 +133,8 @@ impl Connection<'_> {
         let mut response = match origin.sender.send_request(request).await {
             Ok(response) => response,
             Err(error) if error.is_parse() => return Err(AgentFailure::BadResponse.into()),
-            // The server may have closed it as idle. Clients retry after a close (RFC 9112, section 9.3.1), not a 502.
+            // The server may have closed the connection as idle. Clients retry after a close (RFC 9112, section 9.3.1),
+            // not a 502.
             Err(_) if is_reused => return Ok(None),
             Err(_) => return Err(AgentFailure::Closed.into()),
         };
@@ -154,7 +155,7 @@ impl Connection<'_> {
             .max_headers(MAX_HEADERS)
             .preserve_header_case(true)
             .title_case_headers(true)
-            // A proxy repairs both (RFC 9112, sections 5.1 and 5.2).
+            // A proxy must repair both of these faults (RFC 9112, sections 5.1 and 5.2).
             .allow_spaces_after_header_name_in_responses(true)
             .allow_obsolete_multiline_headers_in_responses(true)
             .handshake(far)
@@ -189,7 +190,7 @@ impl Connection<'_> {
     }
 }
 
-/// The address in the request's target. `Host` is ignored: kube-apiserver sends a constant one.
+/// Returns the address in the request's target. `Host` is ignored: kube-apiserver sends a constant one.
 fn destination<B>(request: &Request<B>) -> Result<DestinationAddr, Refusal> {
     let uri = request.uri();
     let invalid = |message| Refusal { message, ..AgentFailure::InvalidDestination.into() };
@@ -207,7 +208,7 @@ fn destination<B>(request: &Request<B>) -> Result<DestinationAddr, Refusal> {
     format!("{host}:{port}").parse().map_err(|e| invalid(format!("the destination {e}")))
 }
 
-/// `USER:PASSWORD` from `Proxy-Authorization` (RFC 7617).
+/// Returns `USER:PASSWORD` from `Proxy-Authorization` (RFC 7617).
 fn basic_login(request: &HeaderMap) -> Option<String> {
     let (scheme, encoded) = request.get(header::PROXY_AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
     if !scheme.eq_ignore_ascii_case("basic") {
@@ -231,7 +232,7 @@ impl From<AgentFailure> for Refusal {
 }
 
 impl Refusal {
-    /// Not a warning: many clients log in only after a challenge.
+    /// Logs the refusal. It is not a warning, because many clients log in only after a challenge.
     fn log(&self) {
         info!(code = %self.code, error = %self.message, "request refused");
     }

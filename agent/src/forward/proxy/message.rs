@@ -39,7 +39,7 @@ pub(super) fn edit_response<B>(response: &mut Response<B>) {
     replace_hop_by_hop(response.headers_mut(), version, is_upgrade);
 }
 
-/// `Max-Forwards`, for the methods to which it applies (RFC 9110, section 7.6.2).
+/// Returns `Max-Forwards`, for the methods to which it applies (RFC 9110, section 7.6.2).
 pub(super) fn max_forwards<B>(request: &Request<B>) -> Option<u64> {
     if !matches!(*request.method(), Method::OPTIONS | Method::TRACE) {
         return None;
@@ -47,7 +47,8 @@ pub(super) fn max_forwards<B>(request: &Request<B>) -> Option<u64> {
     request.headers().get(header::MAX_FORWARDS)?.to_str().ok()?.parse().ok()
 }
 
-/// hyper rebuilds the framing from the headers that describe it.
+/// Replaces the hop-by-hop headers with the proxy's own. Those that describe the framing stay, because hyper rebuilds
+/// the framing from them.
 fn replace_hop_by_hop(fields: &mut HeaderMap, received: Version, is_upgrade: bool) {
     let (nominated, _) = headers::normalize_connection(fields).unwrap_or_default();
     for name in nominated.iter().chain(&[header::CONNECTION, header::TE, header::PROXY_AUTHORIZATION]) {
@@ -56,7 +57,7 @@ fn replace_hop_by_hop(fields: &mut HeaderMap, received: Version, is_upgrade: boo
     for name in headers::CONNECTION_ONLY {
         fields.remove(name);
     }
-    // RFC 9112, section 6.3.
+    // `Transfer-Encoding` overrides `Content-Length`, which a proxy must then remove (RFC 9112, section 6.3).
     if fields.contains_key(header::TRANSFER_ENCODING) {
         fields.remove(header::CONTENT_LENGTH);
     }

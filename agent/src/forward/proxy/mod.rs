@@ -1,4 +1,7 @@
 //! `piko forward proxy`: SOCKS5 and HTTP on one port. The first byte tells them apart.
+//!
+//! Start with [`Proxy::serve`], which hands a client to `socks.rs` or `http.rs`. Both choose the endpoint and dial
+//! through `session.rs`. `message.rs` and `target.rs` edit plain HTTP messages on their way.
 
 #[cfg(any(test, fuzzing))]
 pub(crate) mod fuzz;
@@ -27,7 +30,7 @@ const SOCKS4: u8 = 4;
 pub(super) struct Proxy(Access);
 
 impl Proxy {
-    /// `is_local` is whether only programs on this machine can connect.
+    /// Creates a proxy. `is_local` is whether only programs on this machine can connect.
     pub(super) fn new(dialer: Arc<Dialer>, endpoint: Option<EndpointKey>, is_local: bool) -> Proxy {
         Proxy(Access { dialer, endpoint, is_local })
     }

@@ -11,15 +11,16 @@ use crate::dial::cluster::Credentials;
 use crate::error::AgentError;
 use crate::forward::dialer::Dialer;
 
-/// Time for a client to send its request.
+/// The time limit for a client to send its request.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How the clients of one proxy reach the cluster.
 pub(super) struct Access {
     pub(super) dialer: Arc<Dialer>,
-    /// `None` if clients name it.
+    /// The proxy's endpoint, or `None` if each client names its own.
     pub(super) endpoint: Option<EndpointKey>,
-    /// Only local clients may use the forwarder's token for an endpoint of their choice.
+    /// Whether only programs on this machine can connect. Only local clients may use the forwarder's token for an
+    /// endpoint of their choice.
     pub(super) is_local: bool,
 }
 

@@ -18,10 +18,11 @@ use crate::socks::{
     CONNECT, DOMAIN, IPV4, IPV6, NO_ACCEPTABLE_METHOD, NO_AUTHENTICATION, PASSWORD, PASSWORD_VERSION, VERSION,
 };
 
-/// With a longer password, curl disconnects, and Java sends its excess where the request belongs.
+/// The hint after a failed handshake. With a password above 255 bytes, curl disconnects, and Java sends its excess
+/// where the request belongs.
 const LOGIN_HINT: &str = "log in with an endpoint and a token of at most 255 bytes; for a longer one, use this port as an HTTP proxy";
 
-/// RFC 1928, section 6.
+/// The status in the reply to a request (RFC 1928, section 6).
 #[derive(Clone, Copy)]
 enum Reply {
     Succeeded = 0,
@@ -106,7 +107,8 @@ async fn read_prefixed(client: &mut impl Io) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// PySocks encodes a length of 128 or more in UTF-8. Tokens are ASCII, so its second byte cannot be the first of one.
+/// Reads a password and its length. PySocks encodes a length of 128 or more in UTF-8. Tokens are ASCII, so the second
+/// byte of such a length cannot be mistaken for the start of a token.
 async fn read_password(client: &mut impl Io) -> Result<Vec<u8>> {
     let (length, mut password) = match client.read_u8().await? {
         lead @ 0xc2..=0xdf => match client.read_u8().await? {
@@ -121,7 +123,7 @@ async fn read_password(client: &mut impl Io) -> Result<Vec<u8>> {
     Ok(password)
 }
 
-/// Sends a last message. Always fails.
+/// Sends a last message, closes the connection, and returns `reason` as an error.
 async fn refuse<T>(client: &mut impl Io, message: &[u8], reason: &str) -> Result<T> {
     client.write_all(message).await?;
     client.shutdown().await?;
@@ -142,7 +144,7 @@ impl Reply {
         }
     }
 
-    /// The bound address is the agent's, which clients have no use for.
+    /// Encodes the reply. Its bound address is left zero, since it would be the agent's, which clients have no use for.
     fn encode(self) -> [u8; 10] {
         [VERSION, self as u8, 0, IPV4, 0, 0, 0, 0, 0, 0]
     }

@@ -17,12 +17,13 @@ pub(super) enum Position {
     Path,
     Query,
     Headers,
-    /// With the number of bytes left.
+    /// A body, with the number of bytes that are left.
     Body(u64),
 }
 
 impl Position {
-    /// The position after a head. Encoding ends for good at a chunked body, or where another protocol may follow.
+    /// Returns the position after a head. Encoding ends for good at a chunked body, or where another protocol may
+    /// follow.
     pub(super) fn after(request: &Request<Incoming>) -> Position {
         let may_switch =
             request.method() == Method::CONNECT || request.headers().contains_key(header::UPGRADE);
@@ -33,8 +34,8 @@ impl Position {
     }
 }
 
-/// Yields a head line by line, so that hyper reads no further and alone decides on the framing. The service must set
-/// `position` as soon as it is called.
+/// A reader that encodes request targets. It yields a head line by line, so that hyper reads no further and alone
+/// decides on the framing. The service must set `position` as soon as it is called.
 pub(super) struct TargetEncoder<R> {
     pub(super) reader: R,
     pub(super) position: Arc<Mutex<Position>>,
