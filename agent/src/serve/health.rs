@@ -20,9 +20,10 @@ pub(crate) type UnhealthyEndpoints = BTreeSet<String>;
 #[derive(Debug)]
 struct HealthState {
     healthy: bool,
-    /// Consecutive results that contradict `healthy`.
+    /// The number of consecutive results that contradict `healthy`.
     streak: u32,
-    /// The first result applies immediately, so that no traffic goes to a service that has never been healthy.
+    /// Whether a check has finished yet. The first result applies immediately, so that no traffic goes to a service
+    /// that has never been healthy.
     has_result: bool,
 }
 
@@ -33,7 +34,8 @@ impl HealthState {
 
     /// Records a result. Returns true if the state changed.
     fn record(&mut self, passed: bool, config: &Health) -> bool {
-        let first = !std::mem::replace(&mut self.has_result, true);
+        let first = !self.has_result;
+        self.has_result = true;
         if passed == self.healthy {
             self.streak = 0;
             return false;
@@ -66,7 +68,11 @@ pub(crate) async fn probe(
                 Err(why) => warn!(endpoint, why, "service is unhealthy: health check failed"),
             }
             unhealthy.send_modify(|all| {
-                let _ = if state.healthy { all.remove(&endpoint) } else { all.insert(endpoint.clone()) };
+                if state.healthy {
+                    all.remove(&endpoint);
+                } else {
+                    all.insert(endpoint.clone());
+                }
             });
         }
         sleep(config.interval).await;

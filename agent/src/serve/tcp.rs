@@ -44,6 +44,7 @@ pub(crate) async fn serve(
     let counted = service.count(request.method());
     let limit = service.timeout.unwrap_or(CONNECT_TIMEOUT);
     let client = client(request.headers());
+
     let mut dialed = None;
     let connecting = async {
         match destination {
@@ -63,6 +64,7 @@ pub(crate) async fn serve(
     let log = &service.access_log;
     let header = |name| request.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let request_id = log.show(Field::RequestId, || header(headers::REQUEST_ID)).flatten();
+
     let service_io = match tcp::connect(connecting, limit, &mut respond).await {
         Ok(stream) => stream,
         Err(NoResponse::ClientGone) => return counted.done(CLIENT_GONE),
@@ -87,6 +89,7 @@ pub(crate) async fn serve(
             return;
         }
     };
+
     let trace_id =
         log.show(Field::TraceId, || Context::trace_id(request.headers()).map(str::to_owned)).flatten();
     if !log.config.disable {
@@ -95,6 +98,7 @@ pub(crate) async fn serve(
             "connection opened"
         );
     }
+
     let expired = service.drain.expired(|scope| match dialed {
         Some((named, ip)) => scope.has_destination(|list| list.permits(named, ip)),
         None => scope.has_addr(&service.addr),
@@ -113,7 +117,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The client address reported by the node. The port is 0 if the client came through a proxy.
+/// Returns the client address reported by the node. The port is 0 if the client came through a proxy.
 fn client(headers: &HeaderMap) -> Option<SocketAddr> {
     let named = headers.get(headers::REAL_IP)?.to_str().ok()?;
     named.parse().or_else(|_| named.parse().map(|ip: IpAddr| SocketAddr::new(ip, 0))).ok()

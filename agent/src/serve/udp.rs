@@ -49,6 +49,7 @@ pub(crate) async fn serve(
             return counted.done(reply(&mut respond, &head.method, (None, request_id), failure));
         }
     };
+
     let up = AtomicU64::new(0);
     let down = AtomicU64::new(0);
     if let Ok(send) = respond.send_response(Response::new(()), false) {
@@ -62,6 +63,7 @@ pub(crate) async fn serve(
         let _ = writer.shutdown().await;
     }
     counted.done(StatusCode::OK);
+
     let log = &service.access_log;
     if !log.config.disable {
         let request_id = request_id.and_then(|id| id.to_str().ok());
@@ -102,6 +104,7 @@ async fn connect_to(addr: SocketAddr) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
+/// Sends the stream's datagrams to the service until the stream ends.
 async fn to_service(
     stream: &mut (impl AsyncRead + Unpin),
     socket: &UdpSocket,
@@ -118,7 +121,8 @@ async fn to_service(
     }
 }
 
-/// While the stream is full, the socket is not read, so the kernel drops what exceeds its receive buffer.
+/// Writes the service's datagrams to the stream until that fails. While the stream is full, the socket is not read, so
+/// the kernel drops what exceeds its receive buffer.
 async fn to_client(
     socket: &UdpSocket,
     stream: &mut (impl AsyncWrite + Unpin),

@@ -9,12 +9,12 @@ use tokio::time::Instant;
 
 use crate::pool_map::PoolMap;
 
-/// An older connection gets no new request.
+/// The age after which a connection gets no new request.
 const MAX_AGE: Duration = Duration::from_secs(2);
-/// Maximum pools that are kept. An old one stays until its last request ends.
+/// The maximum number of pools that are kept. An old one stays until its last request ends.
 const MAX_POOLS: usize = 10_000;
 
-/// A new pool for each period of [`MAX_AGE`].
+/// A series of pools, with a new one for each period of [`MAX_AGE`].
 pub(crate) struct AgingPool {
     create: Box<dyn Fn() -> Pool + Send + Sync>,
     started: Instant,
@@ -27,6 +27,7 @@ impl AgingPool {
     }
 
     pub(crate) fn get(&self) -> Arc<Pool> {
-        self.pools.get_or_create(self.started.elapsed().as_secs() / MAX_AGE.as_secs(), &self.create)
+        let period = self.started.elapsed().as_secs() / MAX_AGE.as_secs();
+        self.pools.get_or_create(period, &self.create)
     }
 }

@@ -16,7 +16,8 @@ pub(crate) struct BasicAuth {
 }
 
 impl BasicAuth {
-    /// `text` has one `user:password` per line, already validated with the configuration.
+    /// Encodes the credentials in `text`, which has one `user:password` per line, already validated with the
+    /// configuration.
     pub(crate) fn new(text: &str) -> BasicAuth {
         BasicAuth {
             expected: text

@@ -38,7 +38,7 @@ use crate::local::IN_PROCESS_BUFFER;
 use crate::metrics::Metrics;
 use crate::recording::ring::Ring;
 
-/// Builds services, with the state that all of an agent's services share.
+/// The builder of services, with the state that all of an agent's services share.
 #[derive(Clone)]
 pub(crate) struct ServiceFactory {
     pub(crate) metrics: Arc<Metrics>,
@@ -56,12 +56,13 @@ pub(crate) struct ServiceFactory {
 /// The accept queue of an HTTP/1.1 server in this process.
 #[derive(Clone)]
 pub(crate) enum InProcess {
-    /// For every HTTP listener, in place of its address.
+    /// A server that every HTTP listener uses in place of its address.
     Http(mpsc::Sender<DuplexStream>),
-    /// For the listeners of a directory. Each connection comes with that directory.
+    /// A server for the listeners of a directory. Each connection comes with that directory.
     Files(mpsc::Sender<(PathBuf, DuplexStream)>),
 }
 
+/// Returns a function that opens an in-memory connection, and sends its far end to `server`, wrapped by `accepted`.
 fn connect_to<T: Send + 'static>(
     server: mpsc::Sender<T>,
     accepted: impl Fn(DuplexStream) -> T + Send + Sync + 'static,
@@ -84,7 +85,7 @@ impl ServiceFactory {
         listeners.iter().map(|listener| self.build(listener, None, &mut pools)).collect()
     }
 
-    /// The connections to a server in this process, if the listener has one.
+    /// Returns the target of a listener whose server is in this process, or `None` for any other listener.
     fn in_process(&self, listener: &Listener) -> Result<Option<Target>, AgentError> {
         let connect = match (&self.server, listener.directory()) {
             (Some(InProcess::Http(server)), _) if matches!(listener.service, ServiceAddr::Http(_)) => {
@@ -104,7 +105,7 @@ impl ServiceFactory {
         Ok(Some(Target::Http(Arc::new(pool))))
     }
 
-    /// The target of a listener whose clients name the address.
+    /// Returns the target of a listener whose clients name the address, or `None` for any other listener.
     fn destinations(&self, listener: &ResolvedListener) -> Option<Target> {
         let destinations = Arc::new(Destinations::new(listener.allowed.clone()?, self.inspector));
         Some(match listener.service {
@@ -117,7 +118,7 @@ impl ServiceFactory {
         })
     }
 
-    /// The target of a listener with replicas.
+    /// Returns the target of a listener with replicas, or `None` for any other listener.
     fn replicas(&self, listener: &ResolvedListener) -> Result<Option<Target>, AgentError> {
         let replicas = Replica::all(&listener.replicas);
         let address = |replica: &Replica| Address::from(replica.addr());
@@ -130,6 +131,7 @@ impl ServiceFactory {
                 let key = PoolKey::new(listener, addr);
                 let listener = Listener::clone(listener);
                 let threads = self.threads;
+                // A trial run reports any error here, since `create` cannot.
                 pool(&key, &listener, None, threads)?;
                 let create = move || {
                     pool(&key, &listener, None, threads)
@@ -147,7 +149,7 @@ impl ServiceFactory {
         })
     }
 
-    /// Builds the service of one listener. `target` replaces its address.
+    /// Builds the service of one listener. `target`, if given, replaces the listener's address.
     pub(crate) fn one(
         &self,
         listener: &ResolvedListener,
@@ -165,17 +167,21 @@ impl ServiceFactory {
         let target = if target.is_some() { target } else { self.in_process(listener)? };
         let addr: String = if target.is_some() { IN_PROCESS.into() } else { listener.shown_addr() };
         let target = target.or_else(|| self.destinations(listener)).or(self.replicas(listener)?);
-        let (target, rewriter) = match &listener.service {
-            ServiceAddr::Tcp(address) => (target.unwrap_or_else(|| Target::Tcp(address.clone())), None),
-            ServiceAddr::Http(addr) => (
-                target.map_or_else(|| pools.get(listener, addr).map(Target::Http), Ok)?,
-                Some(rewriter(listener, addr, listener.host.clone())),
-            ),
+        let target = match (target, &listener.service) {
+            (Some(target), _) => target,
+            (None, ServiceAddr::Tcp(address)) => Target::Tcp(address.clone()),
+            (None, ServiceAddr::Http(addr)) => Target::Http(pools.get(listener, addr)?),
+        };
+
+        let rewriter = match &listener.service {
+            ServiceAddr::Tcp(_) => None,
+            ServiceAddr::Http(addr) => Some(rewriter(listener, addr, listener.host.clone())),
         };
         let routes = listener.routes.iter().map(|route| service_route(listener, route, pools));
         let routes: Vec<_> = routes.collect::<Result<_, _>>()?;
         let rules = listener.rules.as_ref().map(|rules| self.rules(rules)).transpose()?;
         let service = Service {
+            // The scope is set below, since it is derived from the finished service.
             drain: Drain::new(Scope::Replicas, self.grace),
             endpoint: listener.endpoint.clone(),
             addr,
@@ -213,7 +219,8 @@ impl ServiceFactory {
         Ok(service)
     }
 
-    /// What the registry holds for a listener that gets revisions. It has no connections, which would outlive them.
+    /// Returns the service that the registry holds for a listener that gets revisions, with `first` as its first
+    /// revision. That service has no connections of its own, since they would outlive the revisions.
     pub(crate) fn registration(&self, listener: &ResolvedListener, first: Service) -> Service {
         let Ok(mut registered) = self.one(&ResolvedListener { rules: None, ..listener.clone() }, None) else {
             return first;
@@ -224,14 +231,14 @@ impl ServiceFactory {
         registered
     }
 
-    /// Paths with equal backends share one.
+    /// Builds the backends of a listener's path rules. Paths whose backends are configured alike share one.
     fn rules(&self, rules: &Rules<Arc<ResolvedListener>>) -> Result<Rules<Arc<PathBackend>>, AgentError> {
         let mut built: Vec<Arc<PathBackend>> = Vec::new();
         Rules::new(&rules.0, |config| {
             if let Some(same) = built.iter().find(|backend| backend.config == *config) {
                 return Ok(same.clone());
             }
-            // Its name in the drain's scope must not depend on the replicas.
+            // The backend's name in the drain's scope must not depend on the replicas.
             let service = Service { addr: config.service.to_string(), ..self.one(config, None)? };
             let backend = Arc::new(PathBackend::new(config.clone(), service));
             built.push(backend.clone());
@@ -261,7 +268,8 @@ fn rewriter(listener: &Listener, addr: &HttpAddr, host: Option<Authority>) -> Re
     }
 }
 
-/// The settings that distinguish pools. Excludes the path prefix, and TLS settings for plaintext services.
+/// The settings that distinguish pools. They include neither the path prefix nor the TLS settings of plaintext
+/// services.
 #[derive(PartialEq)]
 struct PoolKey {
     addr: HttpAddr,
@@ -277,6 +285,7 @@ impl PoolKey {
     }
 }
 
+/// The pools that have been built so far, for listeners to share.
 struct Pools {
     threads: usize,
     pools: Vec<(PoolKey, Arc<Pool>)>,
@@ -294,6 +303,7 @@ impl Pools {
     }
 }
 
+/// Builds a connection pool. It may read TLS files.
 fn pool(
     key: &PoolKey,
     listener: &Listener,

@@ -14,6 +14,7 @@ use crate::local::client_addr::address;
 pub(crate) const ACCESS_DENIED: Row =
     Row { status: StatusCode::FORBIDDEN, code: "access_denied", message: "access denied", hint: "" };
 
+/// The service behind a path rule, with the client addresses that may reach it.
 pub(crate) struct PathBackend<S> {
     pub(crate) config: Arc<ResolvedListener>,
     pub(crate) service: S,
@@ -26,14 +27,17 @@ impl<S> PathBackend<S> {
         PathBackend { allowed: config.allow_ips.iter().filter_map(parse).collect(), config, service }
     }
 
-    /// The client is one of the addresses in `X-Forwarded-For`. Only the node knows which proxies to trust, so all of
-    /// them must be allowed.
+    /// Whether a request's client may reach the backend. The client is one of the addresses in `X-Forwarded-For`, and
+    /// only the node knows which proxies to trust, so all of the addresses must be allowed.
     pub(crate) fn allows(&self, headers: &HeaderMap) -> bool {
+        if self.config.allow_ips.is_empty() {
+            return true;
+        }
         let lines = headers.get_all("x-forwarded-for").into_iter();
         let mut hops =
             lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b',')).map(address).peekable();
         let is_allowed =
             |hop: Option<IpAddr>| hop.is_some_and(|ip| self.allowed.iter().any(|range| range.contains(&ip)));
-        self.config.allow_ips.is_empty() || (hops.peek().is_some() && hops.all(is_allowed))
+        hops.peek().is_some() && hops.all(is_allowed)
     }
 }

@@ -11,9 +11,9 @@ use piko_wire::DestinationAddr;
 use crate::config::HttpClientConfig;
 use crate::pool_map::PoolMap;
 
-/// Maximum ports whose connections are kept alive.
+/// The maximum number of ports whose connections are kept alive.
 const MAX_PORTS: usize = 64;
-/// Maximum idle connections per port. With [`MAX_PORTS`], it bounds the listener's file descriptors.
+/// The maximum number of idle connections per port. With [`MAX_PORTS`], it bounds the listener's file descriptors.
 const MAX_IDLE_PER_PORT: usize = 128;
 
 /// The pools of one listener.
@@ -33,7 +33,7 @@ impl PortPools {
         PortPools { destinations, config, threads, pools: PoolMap::new(MAX_PORTS) }
     }
 
-    /// The pool for the port that a request names.
+    /// Returns the pool for the port that a request names.
     pub(crate) fn get(&self, named: Option<&DestinationAddr>) -> Result<Arc<Pool>, AgentFailure> {
         let Some(&DestinationAddr { host: None, port }) = named else {
             return Err(AgentFailure::InvalidDestination);

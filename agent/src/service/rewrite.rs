@@ -37,7 +37,7 @@ pub(crate) struct RequestRewriter {
     pub(crate) addr: Option<Authority>,
     /// The path prefix: empty, or like `/a/b`.
     pub(crate) prefix: String,
-    /// The route's path, if it is removed before `prefix` is added. Otherwise empty.
+    /// The route's path, if it is removed before `prefix` is added. Otherwise this is empty.
     pub(crate) stripped: String,
     /// The service's scheme: `http` or `https`.
     pub(crate) scheme: &'static str,
@@ -45,7 +45,7 @@ pub(crate) struct RequestRewriter {
     pub(crate) rewrite_responses: bool,
 }
 
-/// Maps the service's URLs in response headers back to the public origin.
+/// The mapping of the service's URLs in response headers back to the public origin.
 #[derive(Debug)]
 pub(crate) struct ResponseRewriter {
     client: Origin,
@@ -64,7 +64,7 @@ struct Origin {
 }
 
 impl Origin {
-    /// The origin in the client's address bar. `addressed`: the request's `Host`.
+    /// Returns the origin in the client's address bar. `addressed` is the request's `Host`.
     fn public(headers: &HeaderMap, addressed: &str) -> Origin {
         let first = |name| Some(headers.get(name)?.to_str().ok()?.split(',').next()?.trim());
         let https = first(FORWARDED_PROTO).is_some_and(|scheme| scheme.eq_ignore_ascii_case("https"));
@@ -82,7 +82,7 @@ impl Origin {
 }
 
 impl RequestRewriter {
-    /// The same rules for a service at another address.
+    /// Returns the same rules for a service at another address.
     pub(crate) fn at(&self, addr: &Authority) -> RequestRewriter {
         let host = if self.host == self.addr { Some(addr) } else { self.host.as_ref() };
         RequestRewriter { host: host.cloned(), addr: Some(addr.clone()), ..self.clone() }
@@ -93,7 +93,7 @@ impl RequestRewriter {
     /// service's CSRF check works as it would without a tunnel.
     ///
     /// # Errors
-    /// If the path escapes the prefix.
+    /// Fails if the path escapes the prefix.
     pub(crate) fn apply(
         &self,
         head: &mut ServiceRequest,
@@ -107,9 +107,7 @@ impl RequestRewriter {
         let keeps_if = !self.stripped.is_empty() && !self.rewrite_responses && !has_destination;
         if !keeps_if && (self.host.is_some() || self.prefix != self.stripped) && head.headers.contains_key(IF)
         {
-            let addressed = head.host().unwrap_or_default().to_owned();
-            let client = Origin::public(&head.headers, &addressed);
-            map_bracketed(&mut head.headers, &IF, |url| self.service_url(url, &addressed, &client).ok()?);
+            self.rewrite_if_header(head);
         }
         if !self.stripped.is_empty() {
             head.path = self.strip(&head.path)?;
@@ -117,6 +115,7 @@ impl RequestRewriter {
                 head.headers.insert(FORWARDED_PREFIX, value);
             }
         }
+
         if self.host.is_none() && self.prefix.is_empty() && !self.rewrite_responses {
             return Ok(None);
         }
@@ -133,16 +132,25 @@ impl RequestRewriter {
             rewrite_forwarded(&mut head.headers, &client, &service);
             head.set_host(host.clone());
         }
-        // Boxed because it is rare, and would otherwise enlarge every request's future.
-        Ok(self.rewrite_responses.then(|| {
-            Box::new(ResponseRewriter {
-                client,
-                service,
-                addr: self.addr.clone(),
-                prefix: self.prefix.clone(),
-                stripped: self.stripped.clone(),
-            })
-        }))
+
+        if !self.rewrite_responses {
+            return Ok(None);
+        }
+        // The rewriter is boxed because it is rare, and would otherwise enlarge every request's future.
+        Ok(Some(Box::new(ResponseRewriter {
+            client,
+            service,
+            addr: self.addr.clone(),
+            prefix: self.prefix.clone(),
+            stripped: self.stripped.clone(),
+        })))
+    }
+
+    /// Maps the resources that a WebDAV `If` header names from the public origin to the one that the service sees.
+    fn rewrite_if_header(&self, head: &mut ServiceRequest) {
+        let addressed = head.host().unwrap_or_default().to_owned();
+        let client = Origin::public(&head.headers, &addressed);
+        map_bracketed(&mut head.headers, &IF, |url| self.service_url(url, &addressed, &client).ok()?);
     }
 
     /// Removes the route's path.
@@ -161,7 +169,7 @@ impl RequestRewriter {
         let addressed = head.host().unwrap_or_default();
         let client = Origin::public(&head.headers, addressed);
         let Some(mapped) = self.service_url(named, addressed, &client)? else {
-            // It may name the service directly and so escape the prefix.
+            // A destination outside the public origin may name the service directly, and so escape the prefix.
             return if self.prefix.is_empty() { Ok(()) } else { Err(AgentFailure::PathOutside) };
         };
         if let Some(url) = Url::parse(&mapped)
@@ -171,27 +179,32 @@ impl RequestRewriter {
             let port = split_port(url.authority).1.unwrap_or(default_port(self.scheme));
             head.headers.insert(FORWARDED_PORT, port.into());
         }
-        head.headers
-            .insert(DESTINATION, mapped.into_bytes().try_into().map_err(|_| AgentFailure::PathOutside)?);
+        let mapped = HeaderValue::try_from(mapped.into_bytes()).map_err(|_| AgentFailure::PathOutside)?;
+        head.headers.insert(DESTINATION, mapped);
         Ok(())
     }
 
-    /// A public URL or absolute path, as the service knows it. `None` if it names anything else.
+    /// Maps a public URL or an absolute path to the form in which the service knows it. Returns `None` if `named` is
+    /// anything else.
     fn service_url(
         &self,
         named: &str,
         addressed: &str,
         client: &Origin,
     ) -> Result<Option<String>, AgentFailure> {
+        let is_public = |authority: &str, scheme: &str| {
+            same_host(authority, addressed, scheme) || same_host(authority, &client.authority, scheme)
+        };
         let url = Url::parse(named);
         let path = match url {
-            Some(url) => [addressed, &client.authority]
-                .iter()
-                .any(|own| same_host(url.authority, own, url.scheme))
-                .then_some(if url.rest.is_empty() { "/" } else { url.rest }),
-            None => named.starts_with('/').then_some(named),
+            Some(url) if !is_public(url.authority, url.scheme) => return Ok(None),
+            Some(url) if url.rest.is_empty() => "/",
+            Some(url) => url.rest,
+            None if named.starts_with('/') => named,
+            None => return Ok(None),
         };
-        let Some(path) = path.and_then(|path| PathAndQuery::try_from(path).ok()) else { return Ok(None) };
+        let Ok(path) = PathAndQuery::try_from(path) else { return Ok(None) };
+
         let path = if self.stripped.is_empty() { path } else { self.strip(&path)? };
         let path = with_prefix(&self.prefix, &path)?.unwrap_or(path);
         let host = self.host.as_ref().map_or(addressed, Authority::as_str);
@@ -226,34 +239,28 @@ fn rewrite_origin(
     if !own_scheme || !same_host(authority, &client.authority, scheme) {
         return;
     }
-    if let Ok(value) = HeaderValue::try_from(
-        format!("{}://{}{prefix}{path}", service.scheme, service.authority).into_bytes(),
-    ) {
+    let rewritten = format!("{}://{}{prefix}{path}", service.scheme, service.authority);
+    if let Ok(value) = HeaderValue::try_from(rewritten.into_bytes()) {
         headers.insert(name, value);
     }
 }
 
 /// Points the request's existing forwarding headers at the service's origin. Client address headers are unchanged.
 fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin) {
-    let mut set = |name: HeaderName, value: &str, always: bool| {
-        if (headers.remove(&name).is_some() || always)
-            && let Ok(value) = HeaderValue::from_bytes(value.as_bytes())
-        {
-            headers.insert(name, value);
-        }
-    };
     let port = split_port(&service.authority).1.unwrap_or(default_port(service.scheme));
-    set(FORWARDED_HOST, &service.authority, false);
-    set(FORWARDED_PROTO, service.scheme, false);
-    set(FORWARDED_PORT, &port.to_string(), false);
-    set(ORIGINAL_HOST, &client.authority, true);
-    set(ORIGINAL_PROTO, client.scheme, true);
+    replace_if_present(headers, FORWARDED_HOST, &service.authority);
+    replace_if_present(headers, FORWARDED_PROTO, service.scheme);
+    replace_if_present(headers, FORWARDED_PORT, &port.to_string());
+    replace(headers, ORIGINAL_HOST, &client.authority);
+    replace(headers, ORIGINAL_PROTO, client.scheme);
     for name in FORWARDED_ALIASES {
         headers.remove(name);
     }
+
     let quote = forwarded_quote(&service.authority);
     map_values(headers, &header::FORWARDED, |value| {
-        // RFC 7239, section 4. No valid host or scheme has a separator inside its quotes.
+        // Splitting at every separator is safe, since no valid host or scheme has one inside its quotes (RFC 7239,
+        // section 4).
         let pairs = value.split_inclusive([',', ';']).map(|pair| {
             let name = pair.split('=').next().unwrap_or_default();
             let separator = &pair[pair.trim_end_matches([',', ';']).len()..];
@@ -267,7 +274,21 @@ fn rewrite_forwarded(headers: &mut HeaderMap, client: &Origin, service: &Origin)
     });
 }
 
-/// The host of an authority, and its port if it has one.
+/// Sets a header. If `value` is not a valid header value, the header is removed.
+fn replace(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    headers.remove(&name);
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
+        headers.insert(name, value);
+    }
+}
+
+fn replace_if_present(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    if headers.contains_key(&name) {
+        replace(headers, name, value);
+    }
+}
+
+/// Returns the host of an authority, and its port if it has one.
 fn split_port(authority: &str) -> (&str, Option<u16>) {
     let split = authority.rsplit_once(':').and_then(|(host, port)| Some((host, Some(port.parse().ok()?))));
     split.unwrap_or((authority, None))
@@ -288,7 +309,7 @@ impl ResponseRewriter {
     pub(crate) fn apply(&self, headers: &mut HeaderMap) {
         map_urls(headers, |url| self.url(url));
         map_values(headers, &header::ACCESS_CONTROL_ALLOW_ORIGIN, |value| {
-            value.contains("://").then(|| self.url(value))?
+            if value.contains("://") { self.url(value) } else { None }
         });
         // A cookie for the service's host, or a parent domain, becomes host-only.
         let is_own = |domain: &str| is_local(domain) || self.own_hosts().any(|host| is_within(host, domain));
@@ -299,7 +320,7 @@ impl ResponseRewriter {
         });
     }
 
-    /// The hosts by which the service may name itself, other than [`is_local`] ones.
+    /// Returns the hosts by which the service may name itself, other than [`is_local`] ones.
     fn own_hosts(&self) -> impl Iterator<Item = &str> {
         std::iter::once(split_port(&self.service.authority).0).chain(self.addr.as_ref().map(Authority::host))
     }
@@ -317,7 +338,7 @@ impl ResponseRewriter {
         is_local(host) || self.own_hosts().any(|own| own.eq_ignore_ascii_case(host))
     }
 
-    /// The public authority of another port of the service's host, if the client has used a `PORT--NAME` host.
+    /// Returns the public authority of another port of the service's host, if the client has used a `PORT--NAME` host.
     fn port_host(&self, authority: &str) -> Option<String> {
         let (host, port) = split_port(authority);
         let (requested, name) = self.client.authority.split_once("--")?;
@@ -328,14 +349,19 @@ impl ResponseRewriter {
     /// Maps a URL or an absolute path. Returns `None` if it belongs to another host or needs no mapping.
     fn url(&self, url: &str) -> Option<String> {
         let Some(Url { scheme, authority, rest: path }) = Url::parse(url) else {
-            return url.starts_with('/').then(|| self.path(url))?;
+            return if url.starts_with('/') { self.path(url) } else { None };
         };
         let named = if scheme.is_empty() { self.service.scheme } else { scheme };
         let https = named.eq_ignore_ascii_case("https");
-        let public = match is_http(named) {
-            true if self.is_own(authority, named) => self.client.authority.clone(),
-            true if !https => self.port_host(authority)?,
-            _ => return None,
+        if !is_http(named) {
+            return None;
+        }
+        let public = if self.is_own(authority, named) {
+            self.client.authority.clone()
+        } else if https {
+            return None;
+        } else {
+            self.port_host(authority)?
         };
         let path = if path.is_empty() { String::new() } else { self.path(path)? };
         let scheme = match scheme {

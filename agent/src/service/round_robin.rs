@@ -2,15 +2,19 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// Items that take turns. Never empty.
+/// A list of items that take turns. It is never empty.
 pub(crate) struct RoundRobin<T> {
     items: Box<[T]>,
     turn: AtomicUsize,
 }
 
 impl<T> RoundRobin<T> {
+    /// Returns `None` if there are no items.
     pub(crate) fn new(items: Vec<T>) -> Option<RoundRobin<T>> {
-        (!items.is_empty()).then(|| RoundRobin { items: items.into(), turn: AtomicUsize::new(0) })
+        if items.is_empty() {
+            return None;
+        }
+        Some(RoundRobin { items: items.into(), turn: AtomicUsize::new(0) })
     }
 
     pub(crate) fn next(&self) -> &T {

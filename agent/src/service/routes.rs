@@ -20,7 +20,8 @@ pub(crate) struct ServiceRoute {
 /// Returns the first route that matches `path`, or `None` for the listener's own service.
 ///
 /// # Errors
-/// If there are routes and the path has a `..` segment, which a service could resolve to a path outside its route.
+/// Fails if there are routes and the path has a `..` segment, which a service could resolve to a path outside its
+/// route.
 pub(crate) fn select<'a>(
     routes: &'a [ServiceRoute],
     path: &str,

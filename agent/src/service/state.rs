@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::Method;
+use http::{HeaderMap, Method};
 use parking_lot::RwLock;
 use piko_service::client::error::AgentFailure;
 use piko_service::client::header_case::HeaderCase;
@@ -49,48 +49,49 @@ pub(crate) struct Service {
     pub(crate) traces: Traces,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) failure_log: FailureLog,
-    /// `None` leaves requests as they are.
+    /// The rules for the host and path of a request. `None` leaves requests as they are.
     pub(crate) rewriter: Option<RequestRewriter>,
     pub(crate) header_case: HeaderCase,
     /// The protocols that clients may upgrade to.
     pub(crate) upgrades: Vec<String>,
-    /// Required credentials, if any.
+    /// The credentials that clients must send, if any.
     pub(crate) basic_auth: Option<BasicAuth>,
     /// The rules that a node must confirm before it may send requests.
     pub(crate) policy: Option<Box<ListenerPolicy>>,
     pub(crate) priority: u8,
-    /// `target` receives datagrams.
+    /// Whether `target` receives datagrams rather than TCP connections.
     pub(crate) udp: bool,
     /// The host names to claim.
     pub(crate) hosts: Vec<String>,
-    /// The public port to request; 0 for any.
+    /// The public port to request, where 0 stands for any.
     pub(crate) remote_port: Option<u16>,
     /// The public port that a node last granted, or 0. Later tunnels ask for the same one.
     pub(crate) granted_port: AtomicU16,
-    /// Paths that go to other services than `target`.
+    /// The paths that go to other services than `target`.
     pub(crate) routes: Vec<ServiceRoute>,
     pub(crate) host_rule: HostRule,
-    /// If set, nothing goes to `target`.
+    /// The path rules of a discovered listener. If there are any, nothing goes to `target`.
     pub(crate) rules: Option<Rules<Arc<PathBackend>>>,
     pub(crate) target: Target,
-    /// It only keeps its names, and refuses every stream.
+    /// Whether the listener only holds on to its names, and refuses every stream.
     pub(crate) is_closed: bool,
     pub(crate) host_owners: HostOwners,
     pub(crate) health: Option<Health>,
     /// The inspector's recordings, if enabled.
     pub(crate) inspect: Option<Arc<Ring>>,
-    /// The listener was removed, although some tunnels may not have noticed yet.
+    /// Whether the listener was removed, although some tunnels may not have noticed yet.
     pub(crate) removed: AtomicBool,
     /// When another listener took the endpoint over.
     pub(crate) replaced_at: OnceLock<Instant>,
     pub(crate) drain: Drain,
-    /// The service that takes the streams in its place, under the same registration.
+    /// The service that takes the streams in place of this one, under the same registration.
     pub(crate) revision: OnceLock<RwLock<Arc<Service>>>,
+    /// The signal that `revision` has changed.
     pub(crate) revised: Notify,
 }
 
 impl Service {
-    /// Its latest revision.
+    /// Returns the latest revision, or this service if it has none.
     pub(crate) fn current(self: &Arc<Service>) -> Arc<Service> {
         self.revision.get().map_or_else(|| self.clone(), |latest| latest.read().clone())
     }
@@ -111,12 +112,12 @@ impl Service {
         self.revised.notify_one();
     }
 
-    /// The backends of its rules.
+    /// Returns the backends of the path rules.
     pub(crate) fn backends(&self) -> impl Iterator<Item = &Arc<PathBackend>> {
         self.rules.iter().flat_map(Rules::backends)
     }
 
-    /// The addresses that it reaches.
+    /// Returns the addresses that the listener reaches.
     pub(crate) fn scope(&self) -> Scope {
         match self.rules {
             Some(_) => Scope::Addrs(self.backends().map(|backend| backend.service.addr.clone()).collect()),
@@ -124,7 +125,7 @@ impl Service {
         }
     }
 
-    /// Whether it takes no new streams, whatever a node sends.
+    /// Whether the listener takes no new streams, whatever a node sends.
     pub(crate) fn is_gone(&self) -> bool {
         self.removed.load(Relaxed) || self.replaced_at.get().is_some_and(|at| at.elapsed() > MAX_OVERLAP)
     }
@@ -136,10 +137,11 @@ impl Service {
         }
         self.drain = previous.drain.clone();
         self.drain.set_scope(self.scope());
+
+        // A backend whose configuration is unchanged keeps its connections.
         let previous = previous.current();
-        for backend in
-            self.rules.iter_mut().flat_map(|rules| &mut rules.0).filter_map(|rule| rule.backend.as_mut())
-        {
+        let rules = self.rules.iter_mut().flat_map(|rules| &mut rules.0);
+        for backend in rules.filter_map(|rule| rule.backend.as_mut()) {
             if let Some(same) = previous.backends().find(|old| old.config == backend.config) {
                 *backend = same.clone();
             }
@@ -151,7 +153,8 @@ impl Service {
         self.metrics.begin(self.endpoint.as_str(), method)
     }
 
-    /// The endpoint's URL as clients write it. For a listener with destinations, they name the port in the host.
+    /// Returns the endpoint's URL as clients write it. For a listener with destinations, they name the port in the
+    /// host.
     pub(crate) fn client_url(&self, url: &str) -> String {
         match self.target {
             Target::HttpPorts(_) => url.replacen("://", "://PORT--", 1),
@@ -167,6 +170,14 @@ impl Service {
     /// Logs a failure of the service at `addr`; see [`FailureLog`].
     pub(crate) fn log_failure(&self, failure: AgentFailure, addr: &str) {
         self.failure_log.log(failure.row(), &self.endpoint, addr);
+    }
+
+    /// Checks and removes a request's credentials, if the listener requires any. Returns whether the request may pass.
+    pub(crate) fn authorize(&self, headers: &mut HeaderMap) -> bool {
+        match &self.basic_auth {
+            Some(auth) => auth.authorize(headers),
+            None => true,
+        }
     }
 
     /// Checks a request's host, and returns its backend if the listener has rules.
@@ -186,7 +197,7 @@ impl Service {
         self.rules.as_ref().map(|rules| rules.select(request.path.path()).map(Arc::as_ref)).transpose()
     }
 
-    /// The route for a request: see [`routes::select`].
+    /// Returns the route for a request, as [`routes::select`] does. Fails if the listener is closed.
     pub(crate) fn route(&self, request: &ServiceRequest) -> Result<Option<&ServiceRoute>, AgentFailure> {
         if self.is_closed {
             Err(AgentFailure::NoBackend)
@@ -212,7 +223,7 @@ impl Service {
         }
     }
 
-    /// The connection pools of the listener and its routes.
+    /// Returns the connection pools of the listener and its routes.
     pub(crate) fn pools(&self) -> impl Iterator<Item = &Arc<Pool>> {
         let own = match &self.target {
             Target::Http(pool) => std::slice::from_ref(pool),

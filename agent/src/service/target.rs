@@ -18,20 +18,23 @@ use crate::drain::Scope;
 use crate::local::client_pools::ClientPools;
 use crate::local::handler::Handler;
 
+/// Where a listener's streams go, unless a route or a path rule sends them elsewhere.
 pub(crate) enum Target {
+    /// One HTTP service.
     Http(Arc<Pool>),
+    /// One TCP service, or a UDP service if the listener is for UDP.
     Tcp(Address),
-    /// Replicas, which take turns by request.
+    /// The replicas of an HTTP service, which take turns by request.
     HttpReplicas(RoundRobin<Arc<Pool>>),
-    /// Replicas behind a virtual IP.
+    /// The replicas of an HTTP service behind a virtual IP.
     HttpVirtual(Arc<AgingPool>),
-    /// Replicas, which take turns by connection.
+    /// The replicas of a TCP service, which take turns by connection.
     TcpReplicas(RoundRobin<Replica>),
-    /// Replicas, which take turns by flow.
+    /// The replicas of a UDP service, which take turns by flow.
     UdpReplicas(RoundRobin<Address>),
     /// The ports of one host, of which the client names one.
     HttpPorts(Arc<PortPools>),
-    /// Addresses, of which the client names one.
+    /// A set of TCP addresses, of which the client names one.
     TcpDestinations(Arc<Destinations>),
     /// HTTP/1.1 connections that the embedding program accepts.
     HttpStreams(Arc<ClientPools>),
@@ -58,7 +61,7 @@ impl Target {
         }
     }
 
-    /// What a listener with this target, address and routes reaches.
+    /// Returns what a listener with this target, address and routes reaches.
     pub(crate) fn scope(&self, addr: &str, routes: &[ServiceRoute]) -> Scope {
         match self {
             Target::HttpPorts(ports) => Scope::Destinations(ports.destinations.list().clone()),
@@ -71,12 +74,14 @@ impl Target {
         }
     }
 
-    /// The pool that takes a request to an HTTP service.
+    /// Returns the pool that takes a request. Returns `None` if the target is not for HTTP, or lacks the port that the
+    /// request names.
     pub(crate) fn pool(&self, request: &ServiceRequest) -> Option<Arc<Pool>> {
         let headers = &request.headers;
         match self {
             Target::HttpPorts(ports) => {
-                ports.get(DestinationAddr::split_port_host(request.host()?)?.0.ok().as_ref()).ok()
+                let (named, _) = DestinationAddr::split_port_host(request.host()?)?;
+                ports.get(named.ok().as_ref()).ok()
             }
             Target::Http(pool) => Some(pool.clone()),
             Target::HttpReplicas(pools) => Some(pools.next().clone()),

@@ -25,7 +25,7 @@ pub(super) struct Line {
 }
 
 impl Line {
-    /// Returns `None` if the access log is disabled.
+    /// Captures the request's fields. Returns `None` if the access log is disabled.
     pub(super) fn begin<B>(service: &Service, request: &Request<B>) -> Option<Line> {
         let log = &service.access_log;
         let headers = request.headers();
@@ -36,9 +36,12 @@ impl Line {
             started: Instant::now(),
             path: log.show(Field::Path, || request.uri().path().to_owned()),
             host: log.show(Field::Host, || headers.get(header::HOST).cloned()).flatten(),
-            destination: matches!(service.target, Target::HttpPorts(_))
-                .then(|| log.show(Field::Endpoint, || headers.get(DESTINATION).cloned())?)
-                .flatten(),
+            destination: match service.target {
+                Target::HttpPorts(_) => {
+                    log.show(Field::Endpoint, || headers.get(DESTINATION).cloned()).flatten()
+                }
+                _ => None,
+            },
             user_agent: log.show(Field::UserAgent, || headers.get(header::USER_AGENT).cloned()).flatten(),
             request_headers: log.config.request_headers.show(headers),
             trace_id: log.show(Field::TraceId, || Context::trace_id(headers).map(str::to_owned)).flatten(),

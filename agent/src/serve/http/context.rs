@@ -15,7 +15,7 @@ use crate::recording::capture::{RecordedRequest, TappedBody};
 use crate::service::Service;
 use crate::service::rewrite::ResponseRewriter;
 
-/// Per-request state.
+/// The state of one request, through which the relay reaches the listener.
 pub(super) struct ListenerContext<'a> {
     pub(super) service: &'a Service,
     pub(super) response_rewriter: Option<Box<ResponseRewriter>>,

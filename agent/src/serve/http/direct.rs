@@ -59,6 +59,7 @@ pub(super) async fn serve(
     respond_during_upload(responding, status, (&progress, &stalled), ctx.endpoint()).await
 }
 
+/// Sends the service's response on the tunnel's stream.
 async fn send(
     response: HandlerResponse,
     method: &Method,
@@ -72,6 +73,7 @@ async fn send(
         _ if status.is_informational() => return Err(AgentFailure::BadResponse.into()),
         _ => {}
     }
+
     parts.version = Version::HTTP_2;
     normalize(&mut parts)?;
     ctx.rewrite_response(&mut parts.headers);
@@ -85,9 +87,11 @@ async fn send(
     {
         parts.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
     }
+
     let first_byte_at = Some(Instant::now());
     let end = method == Method::HEAD || !has_content || body.is_end_stream();
     let (stream, response_headers) = send_head(Response::from_parts(parts, ()), end, respond, ctx)?;
+
     let sent = AtomicU64::new(0);
     let mut truncated = None;
     if !end {
@@ -110,7 +114,9 @@ async fn send(
             }
             Err(_) => true,
         };
-        truncated = (failed && is_open(respond).await).then_some(AgentFailure::Truncated);
+        if failed && is_open(respond).await {
+            truncated = Some(AgentFailure::Truncated);
+        }
     }
     let bytes = Some(ByteCounts { up: 0, down: sent.into_inner() });
     Ok(ResponseSummary { status, response_headers, bytes, first_byte_at, truncated })

@@ -1,4 +1,8 @@
 //! Proxying of one HTTP request from the node to the service.
+//!
+//! Start with [`serve`]. It applies the listener's rules, and hands the request to the relay of `piko_service`, which
+//! sees the listener through `context.rs`, or to a service in this process (`direct.rs`). `access_log.rs` and
+//! `trace.rs` record the outcome.
 
 mod access_log;
 mod context;
@@ -43,7 +47,7 @@ const FOREIGN_ORIGIN_HINT: &str = "a development server may refuse a WebSocket f
 pub(crate) enum Backend<'a> {
     Pool(&'a Pool),
     Handler(&'a Handler),
-    /// Nowhere, because the listener does not have the port that the request names.
+    /// The request goes nowhere, because the listener does not have the port that it names.
     Refused(AgentFailure),
 }
 
@@ -66,6 +70,9 @@ async fn until_expired(
 }
 
 /// Serves one stream. The request to the service is canceled if the client disconnects or the tunnel closes.
+///
+/// This future exists once per request and has a size budget (`MAX_FUTURE` in `tunnel/accept.rs`), so its rare branches
+/// are boxed.
 pub(crate) async fn serve(
     request: Request<Receiver>,
     mut respond: SendResponse<Bytes>,
@@ -80,23 +87,29 @@ pub(crate) async fn serve(
     let method = parts.method.clone();
     let grpc = grpc::content_type(&parts.headers).cloned();
     let request_id = parts.headers.get(headers::REQUEST_ID).cloned();
-    let mut unauthorized =
-        service.basic_auth.as_ref().is_some_and(|auth| !auth.authorize(&mut parts.headers));
-    // Boxed, or every future on the way to the service would store and copy it.
+
+    // Check the listener's password, and parse the request.
+    let mut unauthorized = !service.authorize(&mut parts.headers);
+    // The head is boxed, or every future on the way to the service would store and copy it.
     let mut head =
         ServiceRequest::parse(parts, stream.is_end_stream()).map(Box::new).map_err(AgentFailure::from);
+
+    // If a path rule matches, its backend takes the listener's place, and may have guards of its own.
     let selected = head.as_ref().map_or(Ok(None), |head| service.backend(head));
     let listener = service;
     let mut service = service;
     let mut ruled_pool = None;
     let mut is_denied = false;
-    if let (Ok(Some(ruled)), Ok(head)) = (selected, &mut head) {
+    if let Ok(Some(ruled)) = selected
+        && let Ok(head) = &mut head
+    {
         service = &ruled.service;
         ruled_pool = ruled.service.target.pool(head);
         is_denied = !ruled.allows(&head.headers);
-        unauthorized |= service.basic_auth.as_ref().is_some_and(|auth| !auth.authorize(&mut head.headers));
+        unauthorized |= !service.authorize(&mut head.headers);
     }
     let backend = ruled_pool.as_deref().map_or(backend, Backend::Pool);
+
     let recording = match (&service.inspect, &head) {
         (Some(ring), Ok(head)) => RecordedRequest::of(ring, service.endpoint.as_str(), head),
         _ => None,
@@ -108,19 +121,18 @@ pub(crate) async fn serve(
         recording: recording.as_ref(),
         windows,
     };
-    let mut route: Option<&ServiceRoute> = None;
+
+    // Choose the route, and rewrite the request for its service.
+    let mut route = None;
     let head = head.and_then(|mut head| {
-        route = selected.and_then(|_| service.route(&head))?;
+        // A request that the host and path rules have rejected gets no route.
+        selected?;
+        route = service.route(&head)?;
         let pool = if let Backend::Pool(pool) = backend { Some(pool) } else { None };
-        Ok((service.rewrite(&mut head, route, pool)?, head))
+        let response_rewriter = service.rewrite(&mut head, route, pool)?;
+        Ok((response_rewriter, head))
     });
-    let (backend, addr) = match (route, backend, &service.target) {
-        (Some(route), ..) => (Backend::Pool(&route.pool), route.addr.as_str()),
-        (None, Backend::Pool(pool), Target::HttpPorts(_) | Target::HttpReplicas(_)) => {
-            (backend, pool.authority().as_str())
-        }
-        (None, ..) => (backend, service.addr.as_str()),
-    };
+    let (backend, addr) = destination(service, backend, route);
     if let Some(recording) = &recording
         && (unauthorized || is_denied || head.is_err())
         && !stream.is_end_stream()
@@ -130,6 +142,8 @@ pub(crate) async fn serve(
     let is_from_foreign_page = head.as_ref().is_ok_and(|(_, head)| {
         head.upgrade.is_some() && head.headers.contains_key(header::ORIGIN) && service.keeps_host()
     });
+
+    // Relay the request, unless a guard has rejected it.
     let served = match head {
         _ if is_denied => {
             Ok(reply_with(&mut respond, &method, (grpc.as_ref(), request_id.as_ref()), ACCESS_DENIED).into())
@@ -157,6 +171,8 @@ pub(crate) async fn serve(
             }
         }
     };
+
+    // Respond in the service's place if it has failed.
     let (summary, failed): (ResponseSummary, _) = match served {
         Ok(summary) => {
             let failed = summary.truncated;
@@ -187,14 +203,10 @@ pub(crate) async fn serve(
         }
         Err(NoResponse::ClientGone) => (CLIENT_GONE.into(), None),
     };
+
     let status = summary.status;
     if let Some(recording) = recording {
-        match failed {
-            Some(failure) => recording.failed(status, failure.row().code),
-            None if status == CLIENT_GONE => recording.failed(status, "client_gone"),
-            // Records a local reply. A service's response is already recorded.
-            None => recording.response_head(status, &HeaderMap::new()),
-        }
+        record_outcome(&recording, status, failed);
     }
     counted.done(status);
     if let Some(spans) = &mut spans {
@@ -202,5 +214,32 @@ pub(crate) async fn serve(
     }
     if let Some(line) = line {
         line.write(service, (&method, request_id.as_ref()), summary, failed);
+    }
+}
+
+/// Returns where a request finally goes, and that address for logs. A route overrides the listener's backend.
+fn destination<'a>(
+    service: &'a Service,
+    backend: Backend<'a>,
+    route: Option<&'a ServiceRoute>,
+) -> (Backend<'a>, &'a str) {
+    if let Some(route) = route {
+        return (Backend::Pool(&route.pool), route.addr.as_str());
+    }
+    match (backend, &service.target) {
+        (Backend::Pool(pool), Target::HttpPorts(_) | Target::HttpReplicas(_)) => {
+            (backend, pool.authority().as_str())
+        }
+        _ => (backend, service.addr.as_str()),
+    }
+}
+
+/// Completes the inspector's record of a request.
+fn record_outcome(recording: &RecordedRequest, status: StatusCode, failed: Option<AgentFailure>) {
+    match failed {
+        Some(failure) => recording.failed(status, failure.row().code),
+        None if status == CLIENT_GONE => recording.failed(status, "client_gone"),
+        // This records a local reply. A service's response is already recorded.
+        None => recording.response_head(status, &HeaderMap::new()),
     }
 }

@@ -6,16 +6,16 @@ use piko_telemetry::traces::{Context, Recording, TRACEPARENT};
 
 use crate::service::Service;
 
-/// Both spans end on drop.
+/// The spans of one request. Both end when this is dropped.
 pub(crate) struct Spans {
-    /// Declared first so that the child span ends first.
+    /// This field is declared first, so that the child span ends first.
     client: Recording,
     server: Recording,
 }
 
 impl Spans {
     /// Starts the spans and sets `traceparent` if the request is sampled. Other requests are left unchanged, so that
-    /// the service can make its own sampling decision. `by_nodes`: the node has made the sampling decision.
+    /// the service can make its own sampling decision. `by_nodes` is whether the node has made the sampling decision.
     pub(crate) fn begin(service: &Service, head: &mut request::Parts, by_nodes: bool) -> Option<Spans> {
         let traces = &service.traces;
         if !traces.is_on() {
