@@ -19,6 +19,7 @@ use crate::agent::{Agent, Event, report_dial_failure};
 use crate::dial::Bundle;
 use crate::dial::connections::Session;
 use crate::dial::network::{NetworkWatch, probe};
+use crate::dial::search::Parking;
 use crate::error::AgentError;
 use crate::serve::health::UnhealthyEndpoints;
 use crate::threads::{ThreadSlot, Threads};
@@ -30,10 +31,10 @@ use crate::tunnel::renewal::Renewal;
 use crate::tunnel::resume::Verdict;
 use crate::tunnel::session::{DialResult, Placement, Tunnel};
 
-/// Capacity of the channel for the tunnels' notices.
+/// The capacity of the channel for the tunnels' notices.
 const MAX_NOTICES: usize = 16;
 
-/// Capacity of the channel for listeners that are registered on a retry.
+/// The capacity of the channel for listeners that are registered on a retry.
 const MAX_GRANTS: usize = 16;
 
 /// The tasks of the tunnels and of their lanes.
@@ -51,7 +52,7 @@ pub(crate) async fn run(
 ) -> Serving {
     let (notices, noticed) = mpsc::channel(MAX_NOTICES);
     let (grants, granted) = mpsc::channel(MAX_GRANTS);
-    let mut running = Supervisor {
+    let mut supervisor = Supervisor {
         agent,
         threads,
         plan: Plan::new(agent.tunnels, Instant::now()),
@@ -65,12 +66,14 @@ pub(crate) async fn run(
         unhealthy,
         on_event,
     };
-    running.opened(first, slot);
-    running.until(shutdown, noticed, granted).await;
-    for tunnel in running.tunnels.values() {
+
+    supervisor.opened(first, slot);
+    supervisor.run_until(shutdown, noticed, granted).await;
+
+    for tunnel in supervisor.tunnels.values() {
         tunnel.line.advance(Role::Finishing);
     }
-    running.serving
+    supervisor.serving
 }
 
 /// A tunnel whose task has not ended.
@@ -81,20 +84,23 @@ struct Running {
     line: Arc<Line>,
     is_resumable: bool,
     round_trip: RoundTrip,
+    /// The number of bulk lanes that the node wants, for the task that opens them.
     bulk_lanes: watch::Sender<usize>,
 }
 
+/// The owner of an agent's tunnels. It reports their events to the plan, and carries out the plan's decisions.
 struct Supervisor<'a, T> {
     agent: &'a Agent,
     threads: Arc<Threads>,
     plan: Plan,
-    /// Until then, refusals may come from a load balancer without nodes, and the open streams must finish.
+    /// The latest time at which a node that has announced its shutdown stops. Until then, refusals may come from a load
+    /// balancer without nodes, and the open streams must finish.
     node_stops_at: Instant,
-    /// This is cleared by the next tunnel.
+    /// Whether a node's restart has been reported. The next tunnel clears this.
     has_reported_restart: bool,
     network: NetworkWatch,
     serving: Serving,
-    /// By tunnel ID.
+    /// The tunnels, by their IDs in the plan.
     tunnels: HashMap<u64, Running>,
     notices: mpsc::Sender<(u64, Notice)>,
     grants: mpsc::Sender<Granted>,
@@ -104,7 +110,7 @@ struct Supervisor<'a, T> {
 
 impl<T: Fn(Event)> Supervisor<'_, T> {
     /// Executes the plan until `shutdown`.
-    async fn until(
+    async fn run_until(
         &mut self,
         shutdown: CancellationToken,
         mut noticed: mpsc::Receiver<(u64, Notice)>,
@@ -113,71 +119,20 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         let agent = self.agent;
         let mut dial = None;
         loop {
-            let until = match self.plan.next(Instant::now()) {
-                Next::Dial => {
-                    let known = self.plan.nodes(Instant::now());
-                    let tunnels = self
-                        .tunnels
-                        .values()
-                        .map(|tunnel| tunnel.line.clone())
-                        .filter(|line| line.accepts())
-                        .collect();
-                    let placement = Placement { parks: self.plan.parks(&known), known, tunnels };
-                    dial = Some(Box::pin(agent.open(self.threads.first(), placement)));
-                    continue;
-                }
-                Next::Close(id) => {
-                    self.tunnels.get(&id).inspect(|tunnel| tunnel.line.advance(Role::Finishing));
-                    // It still finishes its streams, but no longer counts for readiness.
-                    agent.metrics.closed(id);
-                    if self.plan.is_serving() {
-                        continue;
+            let until = loop {
+                match self.plan.next(Instant::now()) {
+                    Next::Dial => {
+                        let placement = self.placement();
+                        dial = Some(Box::pin(agent.open(self.threads.first(), placement)));
                     }
-                    if self.plan.expects_restart(Instant::now()) {
-                        self.report_restart();
-                    } else {
-                        (self.on_event)(Event::Disconnected { reason: "the node is draining".to_owned() });
-                    }
-                    continue;
+                    Next::Close(id) => self.close(id),
+                    Next::Retire(id) => self.retire(id),
+                    Next::Abort(id) => self.abort(id),
+                    Next::ReportDegraded => self.report_degraded(),
+                    Next::Wait(until) => break until,
                 }
-                Next::Retire(id) => {
-                    self.tunnels.get(&id).inspect(|tunnel| tunnel.line.advance(Role::Retired));
-                    agent.metrics.closed(id);
-                    continue;
-                }
-                Next::Abort(id) => {
-                    self.tunnels.get(&id).inspect(|tunnel| {
-                        agent.cluster.connections.abort(&tunnel.line, CloseReason::TooManyReplaced)
-                    });
-                    continue;
-                }
-                Next::ReportDegraded if self.plan.is_cluster_of_one() => {
-                    debug!("keeping one tunnel, because the cluster has one node");
-                    continue;
-                }
-                Next::ReportDegraded if agent.cluster.connections.spare().is_none() => {
-                    warn!(
-                        open = self.plan.open(),
-                        wanted = agent.tunnels,
-                        "fewer tunnels than wanted: connect.max_connections is reached"
-                    );
-                    continue;
-                }
-                Next::ReportDegraded => {
-                    let open = self.plan.open();
-                    let wanted = agent.tunnels;
-                    let hint = self
-                        .plan
-                        .has_other_node(open)
-                        .then_some("the cluster has more nodes; run `piko doctor agent`");
-                    info!(
-                        open,
-                        wanted, hint, "fewer tunnels than wanted: no other node found; will keep trying"
-                    );
-                    continue;
-                }
-                Next::Wait(until) => until,
             };
+
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 Some(ended) = self.serving.join_next_with_id() => self.ended(ended),
@@ -203,6 +158,66 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         }
     }
 
+    /// Returns where the next tunnel may go.
+    fn placement(&self) -> Placement {
+        let known = self.plan.nodes(Instant::now());
+        let lines = self.tunnels.values().map(|tunnel| tunnel.line.clone());
+        let tunnels = lines.filter(|line| line.accepts()).collect();
+        let parking = if self.plan.parks(&known) { Parking::Allowed } else { Parking::Off };
+        Placement { known, parking, tunnels }
+    }
+
+    /// Closes a draining tunnel gracefully.
+    fn close(&mut self, id: u64) {
+        if let Some(tunnel) = self.tunnels.get(&id) {
+            tunnel.line.advance(Role::Finishing);
+        }
+        // The tunnel still finishes its streams, but no longer counts for readiness.
+        self.agent.metrics.closed(id);
+
+        if self.plan.is_serving() {
+            return;
+        }
+        if self.plan.expects_restart(Instant::now()) {
+            self.report_restart();
+        } else {
+            (self.on_event)(Event::Disconnected { reason: "the node is draining".to_owned() });
+        }
+    }
+
+    /// Makes a replaced tunnel unregister its listeners, and close after its last stream.
+    fn retire(&self, id: u64) {
+        if let Some(tunnel) = self.tunnels.get(&id) {
+            tunnel.line.advance(Role::Retired);
+        }
+        self.agent.metrics.closed(id);
+    }
+
+    /// Closes a replaced tunnel and its lanes at once.
+    fn abort(&self, id: u64) {
+        if let Some(tunnel) = self.tunnels.get(&id) {
+            self.agent.cluster.connections.abort(&tunnel.line, CloseReason::TooManyReplaced);
+        }
+    }
+
+    /// Logs why the agent has fewer tunnels than it wants.
+    fn report_degraded(&self) {
+        let open = self.plan.open();
+        let wanted = self.agent.tunnels;
+        if self.plan.is_cluster_of_one() {
+            debug!("keeping one tunnel, because the cluster has one node");
+        } else if self.agent.cluster.connections.spare().is_none() {
+            warn!(open, wanted, "fewer tunnels than wanted: connect.max_connections is reached");
+        } else {
+            let hint = self
+                .plan
+                .has_other_node(open)
+                .then_some("the cluster has more nodes; run `piko doctor agent`");
+            info!(open, wanted, hint, "fewer tunnels than wanted: no other node found; will keep trying");
+        }
+    }
+
+    /// Handles a notice from the tunnel with this ID.
     fn noticed(&mut self, id: u64, notice: Notice) {
         let Some(Running { node_id, bundle, round_trip, bulk_lanes, line, is_resumable, .. }) =
             self.tunnels.get(&id)
@@ -211,6 +226,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         };
         let Agent { cluster, metrics, .. } = self.agent;
         let now = Instant::now();
+
         match notice {
             Notice::Drain(grace) => {
                 self.node_stops_at = self.node_stops_at.max(now.checked_add(grace).unwrap_or(now));
@@ -222,7 +238,9 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     self.report_restart();
                 }
             }
-            Notice::BulkLanes(count) => drop(bulk_lanes.send_replace(count)),
+            Notice::BulkLanes(count) => {
+                bulk_lanes.send_replace(count);
+            }
             Notice::Cluster(nodes) => self.plan.set_cluster_size(nodes, now),
             Notice::Reached(resumption) => self.plan.reached(id, resumption, now),
             Notice::Moved { may_serve } => self.plan.moved(id, may_serve, now),
@@ -256,17 +274,21 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                 }
             }
         }
-        self.count();
+        self.update_gauges();
     }
 
+    /// Handles the result of a dial. If a connection limit is in the way, an old connection may have to give way.
     fn dialed(&mut self, opened: Result<(DialResult, ThreadSlot), AgentError>) {
         let connections = &self.agent.cluster.connections;
         match opened {
             Ok((DialResult::Tunnel(tunnel), slot)) => self.opened(*tunnel, slot),
-            Ok((DialResult::Known, _)) => drop(self.plan.dial_failed(Instant::now())),
+            Ok((DialResult::Known, _)) => {
+                self.plan.dial_failed(Instant::now());
+            }
             Ok((DialResult::AtLimit, _)) => {
-                if self.plan.at_limit(connections.any(|session| session.line.link().is_up()), Instant::now())
-                {
+                let is_connected = connections.any(|session| session.line.link().is_up());
+                let must_evict = self.plan.at_limit(is_connected, Instant::now());
+                if must_evict {
                     connections.evict(|_| true);
                 }
             }
@@ -276,14 +298,15 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
                     && Instant::now() >= self.node_stops_at
                     && connections.is_at_peak()
                     && connections.any(Session::is_leftover);
-                if self.plan.limited(is_limited, Instant::now()) {
+                let must_evict = self.plan.limited(is_limited, Instant::now());
+                if must_evict {
                     connections.evict(Session::is_leftover);
                 }
             }
         }
     }
 
-    /// Reports a failed dial, unless it is what a node has announced.
+    /// Reports a failed dial, unless it follows from a drain or restart that a node has announced.
     fn dial_failed(&mut self, error: &AgentError) {
         let now = Instant::now();
         let had_no_other_node = self.plan.has_no_other_node();
@@ -294,6 +317,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         if !is_closed || !is_announced {
             return report_dial_failure(error, attempts, pause, self.on_event);
         }
+
         debug!(%error, tries = attempts, "failed to connect while the node drains or restarts");
         if self.plan.depends_on_draining()
             && self.plan.has_no_other_node()
@@ -304,6 +328,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         }
     }
 
+    /// Reports that the node is restarting, once per outage.
     fn report_restart(&mut self) {
         if self.has_reported_restart {
             return;
@@ -329,12 +354,14 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         if self.tunnels.values().any(|tunnel| tunnel.line.is_suspended()) {
             agent.cluster.path_changes.send_replace(());
         }
+
         let listeners = public.values().filter(|public| public.refused.is_none()).count();
         info!(node.id = %node_id, listeners, "connected");
         let line = tunnel.line();
         let round_trip = tunnel.round_trip();
         agent.metrics.connects.inc();
         agent.metrics.opened(id, &node_id, round_trip.clone());
+
         let (bulk_lanes, wanted) = watch::channel(0);
         if let Some(bundle) = tunnel.bundle.clone() {
             let lanes = Lanes {
@@ -347,6 +374,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             };
             self.serving.spawn(lanes.run(bundle, wanted));
         }
+
         let renewal = Renewal::new(agent.cluster.renewable_token());
         let channels = SupervisorChannels {
             id,
@@ -363,17 +391,19 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
             id,
             Running { task, node_id: node_id.clone(), bundle, line, is_resumable, round_trip, bulk_lanes },
         );
-        self.count();
+        self.update_gauges();
         (self.on_event)(Event::Connected { node_id, public });
     }
 
+    /// Handles the end of a task in `serving`.
     fn ended(&mut self, ended: Result<(task::Id, SessionError), task::JoinError>) {
         let task = ended.as_ref().map_or_else(task::JoinError::id, |(task, _)| *task);
         // Lane tasks have no entry.
         let running = self.tunnels.extract_if(|_, tunnel| tunnel.task == task).next();
         let Some((id, Running { node_id, bundle, line, .. })) = running else { return };
         let reason = ended.map_or_else(|error| error.to_string(), |(_, error)| line.reason(&error));
-        let alone = self.plan.ended(id, Instant::now());
+
+        let was_last = self.plan.ended(id, Instant::now());
         self.agent.metrics.closed(id);
         let has_finished = line.link() == Link::Closed(CloseReason::Finished);
         if let Some(bundle) = bundle
@@ -381,6 +411,7 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         {
             self.agent.cluster.lost.add(&node_id, &bundle);
         }
+
         let is_restart = self.plan.expects_restart(Instant::now());
         if is_restart {
             debug!(node.id = %node_id, reason, "disconnected");
@@ -389,17 +420,18 @@ impl<T: Fn(Event)> Supervisor<'_, T> {
         } else {
             warn!(node.id = %node_id, reason, "disconnected");
         }
-        // For its lanes.
+
+        // The tunnel's lanes wait for this role before they finish.
         line.advance(Role::Finishing);
-        self.count();
-        if alone && is_restart {
+        self.update_gauges();
+        if was_last && is_restart {
             self.report_restart();
-        } else if alone {
+        } else if was_last {
             (self.on_event)(Event::Disconnected { reason });
         }
     }
 
-    fn count(&self) {
+    fn update_gauges(&self) {
         let suspended = self.tunnels.values().filter(|tunnel| tunnel.line.is_suspended()).count() as i64;
         let open = self.tunnels.len() as i64 - suspended;
         self.agent.metrics.suspended.set(suspended);

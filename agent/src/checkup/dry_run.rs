@@ -18,10 +18,11 @@ use crate::tunnel::registrations::Registrations;
 /// A node's decision on each listener, in order. An accepted one comes with its warnings.
 type Decisions = Vec<Result<Vec<String>, AgentError>>;
 
-/// Returns what a node would respond to `listeners`, or `None` if it has no dry run. Their endpoints must be distinct.
+/// Returns what a node would respond to `listeners`, or `None` if it has no dry run. The listeners' endpoints must be
+/// distinct.
 ///
 /// # Errors
-/// If the tunnel fails.
+/// Fails if the tunnel fails.
 pub async fn dry_run(agent: &Agent, listeners: &[ResolvedListener]) -> Result<Option<Decisions>, AgentError> {
     let registry = Registry::new(agent.factory.all(listeners)?);
     let mut follower = registry.follow();
@@ -31,6 +32,7 @@ pub async fn dry_run(agent: &Agent, listeners: &[ResolvedListener]) -> Result<Op
     if connection.nodes.is_none() {
         return Ok(None);
     }
+
     let requests = Registrations::new(connection.node_id, follower).start();
     let (mut session, control) = AgentSession::handshake(connection.io, &agent.settings).await?;
     let mut held = Vec::new();
@@ -43,6 +45,7 @@ pub async fn dry_run(agent: &Agent, listeners: &[ResolvedListener]) -> Result<Op
     Ok(Some(decisions?))
 }
 
+/// Starts the dry run, sends `requests` and collects the node's decisions.
 async fn exchange(mut control: ControlStream, requests: &[Message]) -> Result<Decisions, SessionError> {
     control.send(&Message::DryRun).await?;
     while control.recv().await?.ok_or(SessionError::Closed)? != Message::DryRun {}

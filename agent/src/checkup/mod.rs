@@ -1,4 +1,6 @@
 //! Connectivity checks for `piko doctor`: to a node over each transport, and to the services.
+//!
+//! Each function is one check. [`reach`] is the most basic.
 
 mod dry_run;
 
@@ -10,18 +12,19 @@ use std::time::Duration;
 use piko_net::tls::{ClientTls, ClientTlsConfig, LiveClientTls};
 use piko_service::client::connect;
 use piko_service::client::error::AgentFailure;
-#[doc(hidden)] // For `piko doctor`; not part of the stable API.
+#[doc(hidden)] // Only `piko doctor` uses this. It is not part of the stable API.
 pub use piko_tunnel::handshake::DRAINING;
 use piko_wire::NodeId;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 
-#[doc(hidden)] // For `piko doctor`; not part of the stable API.
+#[doc(hidden)] // Only `piko doctor` uses this. It is not part of the stable API.
 pub use self::dry_run::dry_run;
 use crate::config::{AgentConfig, ConnectConfig, HttpScheme, Listener, ServiceAddr, Transport};
 use crate::dial::client_hello::{HelloFallback, Tls};
 use crate::dial::cluster::Cluster;
 use crate::dial::proxy_env;
+use crate::dial::search::Parking;
 use crate::dial::token::Tokens;
 use crate::dial::{NodeConnection, Purpose};
 use crate::error::AgentError;
@@ -74,13 +77,13 @@ pub struct Trouble {
 /// Returns the forward proxy used to reach nodes, if any, without its password.
 ///
 /// # Errors
-/// If the configured proxy is invalid.
+/// Fails if the configured proxy is invalid.
 pub fn proxy(connect: &ConnectConfig) -> Result<Option<String>, AgentError> {
     let url = connect.parsed_url().map_err(AgentError::Config)?;
     Ok(proxy_env::proxy(connect, &url)?.map(|proxy| proxy.name()))
 }
 
-/// The token that a node would get, if it can be read. For `piko`; not part of the stable API.
+/// Returns the token that a node would get, if it can be read. This is for `piko`, and not part of the stable API.
 #[doc(hidden)]
 pub async fn token(connect: &ConnectConfig) -> Option<String> {
     let bearer = |name: http::HeaderName| {
@@ -89,13 +92,14 @@ pub async fn token(connect: &ConnectConfig) -> Option<String> {
     if let Some(token) = bearer(piko_wire::headers::AUTHORIZATION) {
         return Some(token);
     }
-    Tokens::new(connect).ok()?.fetch().await.ok()?.or_else(|| bearer(http::header::AUTHORIZATION))
+    let token = Tokens::new(connect).ok()?.fetch().await.ok()?;
+    token.or_else(|| bearer(http::header::AUTHORIZATION))
 }
 
 /// Performs the tunnel handshake over one transport and disconnects, without registering listeners.
 ///
 /// # Errors
-/// If the handshake fails. The message includes a hint where one is known.
+/// Fails if the handshake fails. The message includes a hint where one is known.
 pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<ReachedNode, AgentError> {
     let connect = ConnectConfig { transport, ..connect.clone() };
     let dialed = Cluster::new(&connect)?.dial_serving().await?;
@@ -103,21 +107,21 @@ pub async fn reach(connect: &ConnectConfig, transport: Transport) -> Result<Reac
     Ok(ReachedNode { node_id, node_version, addr })
 }
 
-/// Like [`reach`], with the configured transport and socket options.
+/// Measures a connection that is opened as in [`reach`], but with the configured transport and socket options.
 ///
 /// # Errors
-/// If the handshake fails.
+/// Fails if the handshake fails.
 pub async fn line(config: &AgentConfig) -> Result<Line, AgentError> {
     let cluster = Cluster::new(&config.connect)?.for_tunnels((&config.tunnel).into());
     let NodeConnection { round_trip, congestion_control, .. } = cluster.dial_serving().await?;
     Ok(Line { round_trip, congestion_control })
 }
 
-/// Looks for a second node as an agent does. Returns `None` if the agent wants one tunnel, or the cluster has one node.
-/// For `piko doctor`; not part of the stable API.
+/// Looks for a second node as an agent does. Returns the first node, and the second if one was found. Returns `None` if
+/// the agent wants one tunnel, or the cluster has one node. This is for `piko doctor`, and not part of the stable API.
 ///
 /// # Errors
-/// If a handshake fails.
+/// Fails if a handshake fails.
 #[doc(hidden)]
 pub async fn second_node(connect: &ConnectConfig) -> Result<Option<(NodeId, Option<NodeId>)>, AgentError> {
     let cluster = Cluster::new(connect)?;
@@ -131,10 +135,12 @@ pub async fn second_node(connect: &ConnectConfig) -> Result<Option<(NodeId, Opti
     if first.nodes.is_none_or(|nodes| nodes < 2) {
         return Ok(None);
     }
+
     let other = Purpose::Tunnel { known: vec![first.node_id.clone()] };
     let mut drained = None;
     for attempt in 0..MAX_ATTEMPTS {
-        match cluster.search(&other, attempt == 0, &[]).await {
+        let parking = if attempt == 0 { Parking::Allowed } else { Parking::Off };
+        match cluster.search(&other, parking, &[]).await {
             Ok(Some((second, _))) => return Ok(Some((first.node_id, Some(second.node_id)))),
             Err(error) if error.code() != DRAINING => return Err(error),
             Err(error) => drained = Some(error),
@@ -147,7 +153,7 @@ pub async fn second_node(connect: &ConnectConfig) -> Result<Option<(NodeId, Opti
 /// Performs a TLS handshake to inspect a server. The certificate is not verified.
 ///
 /// # Errors
-/// If the connection or the handshake fails.
+/// Fails if the connection or the handshake fails.
 pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Result<ShownTls> {
     let unverified = ClientTlsConfig { root_cas: None, insecure_skip_verify: true, ..own.clone() };
     let tls = ClientTls::load(&unverified).map_err(io::Error::other)?;
@@ -157,6 +163,7 @@ pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Res
     };
     let mut config = (*tls.config).clone();
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+
     let handshake = |tls: Tls| async move {
         let stream = TcpStream::connect(addr).await.map_err(|e| DialError::Connect(addr.to_string(), e))?;
         tls.connect(stream).await.map_err(|e| DialError::tls(addr.to_string(), e))
@@ -166,6 +173,7 @@ pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Res
         Err(DialError::Connect(_, error) | DialError::Certificate(_, error)) => return Err(error),
         Err(other) => return Err(io::Error::other(other)),
     };
+
     let (_, session) = stream.get_ref();
     let certificates = session.peer_certificates().unwrap_or_default();
     Ok(ShownTls {
@@ -178,9 +186,16 @@ pub async fn tls(addr: SocketAddr, host: &str, own: &ClientTlsConfig) -> io::Res
 /// Connects to a listener's service, including TLS for `https`, without sending a request.
 ///
 /// # Errors
-/// If the service is unreachable.
+/// Fails if the service is unreachable.
 pub async fn service(listener: &Listener) -> Result<(), Trouble> {
-    let connected = match &listener.service {
+    connect_to_service(listener).await.map_err(|failure| {
+        let row = failure.row();
+        Trouble { code: row.code, words: row.message, cure: row.hint }
+    })
+}
+
+async fn connect_to_service(listener: &Listener) -> Result<(), AgentFailure> {
+    match &listener.service {
         ServiceAddr::Tcp(address) => {
             let connecting = connect::raw(address, listener.proxy_protocol, None);
             let limit = listener.timeout.limit().unwrap_or(piko_service::limits::CONNECT_TIMEOUT);
@@ -191,20 +206,11 @@ pub async fn service(listener: &Listener) -> Result<(), Trouble> {
         }
         ServiceAddr::Http(addr) => {
             let tls = match addr.scheme {
-                HttpScheme::Https => Some(LiveClientTls::load(&listener.tls).map_err(|_| AgentFailure::Tls)),
+                HttpScheme::Https => Some(LiveClientTls::load(&listener.tls).map_err(|_| AgentFailure::Tls)?),
                 _ => None,
             };
-            match tls.transpose() {
-                Ok(tls) => match listener.http_client.connector(addr, tls) {
-                    Some(connector) => connector.connect().await.map(drop),
-                    None => Err(AgentFailure::Dns),
-                },
-                Err(failure) => Err(failure),
-            }
+            let connector = listener.http_client.connector(addr, tls).ok_or(AgentFailure::Dns)?;
+            connector.connect().await.map(drop)
         }
-    };
-    connected.map_err(|failure| {
-        let row = failure.row();
-        Trouble { code: row.code, words: row.message, cure: row.hint }
-    })
+    }
 }

@@ -22,7 +22,8 @@ use tracing::info;
 
 use crate::error::dial::DialError;
 
-/// A firewall may drop the packets instead of resetting the connection. A handshake that takes this long gets a rival.
+/// How long a handshake may take before one with a small ClientHello starts beside it. A firewall may drop the packets
+/// instead of resetting the connection.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the small ClientHello is used after it has helped. The failure may have had another cause, and a laptop may
 /// leave that network.
@@ -33,7 +34,7 @@ const MEMORY: Duration = Duration::from_secs(3600);
 pub(crate) struct Tls {
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
-    /// It is canceled when a ClientHello is about to be sent.
+    /// A signal that is raised, by canceling it, when a ClientHello is about to be sent.
     started: CancellationToken,
 }
 
@@ -69,7 +70,7 @@ impl KeyShareSelector for NoKeyShares {
     }
 }
 
-/// Remembers for all connections of an agent when only the small ClientHello last got through.
+/// The time when only the small ClientHello last got through, which all connections of an agent share.
 #[derive(Clone, Default)]
 pub(crate) struct HelloFallback(Arc<Mutex<Option<Instant>>>);
 
@@ -82,6 +83,7 @@ impl HelloFallback {
         if self.0.lock().is_some_and(|needed| needed.elapsed() < MEMORY) {
             return connect(tls.with_small_hello()).await;
         }
+
         let fallback = || Box::pin(connect(tls.with_small_hello()));
         let mut usual = pin!(connect(tls.clone()));
         let stalled = async {
@@ -98,6 +100,8 @@ impl HelloFallback {
             },
             () = stalled => {}
         }
+
+        // The usual handshake has stalled, so the two race.
         let mut small = fallback();
         tokio::select! {
             biased;
@@ -112,13 +116,16 @@ impl HelloFallback {
         }
     }
 
+    /// Records a success of the small ClientHello, and passes the result on.
     fn remember<T>(&self, result: Result<T, DialError>) -> Result<T, DialError> {
-        if result.is_ok() && self.0.lock().replace(Instant::now()).is_none() {
+        let connection = result?;
+        let previous = self.0.lock().replace(Instant::now());
+        if previous.is_none() {
             info!(
                 "a TLS handshake succeeded only with a small ClientHello; a firewall may block those with post-quantum keys"
             );
         }
-        result
+        Ok(connection)
     }
 }
 

@@ -29,17 +29,21 @@ use crate::error::{AgentError, DialError};
 pub(crate) struct Cluster {
     options: DialOptions,
     pub(crate) tokens: Tokens,
-    /// Reloaded when its files change.
+    /// The TLS settings for an `https` URL, which are reloaded when their files change.
     tls: Option<LiveClientTls>,
+    /// The tunnels that have ended abruptly, for the next handshake to name.
     pub(crate) lost: LostTunnels,
+    /// The tunnels that are suspended, for the next handshake to name.
     pub(crate) suspended: LostTunnels,
     pub(crate) connections: Connections,
     pub(crate) retries: Retries,
-    /// When parking last failed for a tunnel, and for a lane.
-    pub(super) failed_searches: [Mutex<Option<Instant>>; 2],
+    /// When parking last failed for a tunnel.
+    pub(super) tunnel_search_failed_at: Mutex<Option<Instant>>,
+    /// When parking last failed for a lane.
+    pub(super) lane_search_failed_at: Mutex<Option<Instant>>,
     info: AgentInfo,
     instance: Instance,
-    /// Marked when the network has changed, or a tunnel has connected after an outage.
+    /// This is marked as changed when the network has changed, or a tunnel has connected after an outage.
     pub(crate) path_changes: watch::Sender<()>,
 }
 
@@ -51,7 +55,7 @@ pub(crate) struct Credentials {
 }
 
 impl Cluster {
-    /// The host of the connect URL, unless it uses TLS.
+    /// Returns the host of the connect URL, unless it uses TLS.
     pub(crate) fn plain_host(&self) -> Option<String> {
         self.tls.is_none().then(|| self.options.url.host().to_owned())
     }
@@ -89,7 +93,8 @@ impl Cluster {
             suspended: LostTunnels::default(),
             connections: Connections::new(connect.max_connections),
             retries: Retries::new(),
-            failed_searches: Default::default(),
+            tunnel_search_failed_at: Mutex::default(),
+            lane_search_failed_at: Mutex::default(),
             info: describe(connect),
             instance: Instance::default(),
             path_changes: watch::Sender::new(()),
@@ -120,7 +125,7 @@ impl Cluster {
         self.options.prefer_websocket = true;
     }
 
-    /// The host and port that a dial connects to: the forward proxy's, or else the cluster's.
+    /// Returns the host and port that a dial connects to: the forward proxy's, or else the cluster's.
     pub(crate) fn first_hop(&self) -> (&str, u16) {
         let DialOptions { proxy, url, .. } = &self.options;
         proxy.as_ref().map_or((url.host(), url.port()), |proxy| proxy.host_and_port())
@@ -131,7 +136,8 @@ impl Cluster {
         self.options.proxy.take().is_some()
     }
 
-    /// The source of the token, if nodes authenticate the agent by it. `x-piko-authorization` would take precedence.
+    /// Returns the source of the token, if nodes authenticate the agent by it. A configured `x-piko-authorization`
+    /// header would take precedence.
     pub(crate) fn renewable_token(&self) -> Option<watch::Receiver<Source>> {
         (!self.options.headers.contains_key(piko_wire::headers::AUTHORIZATION))
             .then(|| self.tokens.subscribe())
@@ -142,8 +148,8 @@ impl Cluster {
         self.dial_as(purpose, &Credentials::default()).await
     }
 
-    /// Like [`Cluster::dial`], but offers resumption if it is enabled, and returns the node's greeting.
-    /// `on_upgrade` runs before that arrives.
+    /// Connects like [`Cluster::dial`], but offers resumption if it is enabled, and returns the node's greeting.
+    /// `on_upgrade` runs after the 101, before the greeting arrives.
     pub(crate) async fn dial_resumable(
         &self,
         purpose: &Purpose,
@@ -164,13 +170,13 @@ impl Cluster {
         Ok((NodeConnection { io, ..connection }, greeting))
     }
 
-    /// Like [`Cluster::dial`], on behalf of a client.
+    /// Connects like [`Cluster::dial`], but with the credentials of a client.
     pub(crate) fn dial_as<'a>(
         &'a self,
         purpose: &'a Purpose,
         client: &'a Credentials,
     ) -> BoxFuture<'a, Result<NodeConnection, AgentError>> {
-        // Boxed, so that it is compiled only in this crate.
+        // The future is boxed, so that it is compiled only in this crate.
         Box::pin(self.dial_with(purpose, client, HeaderMap::new()))
     }
 
@@ -186,7 +192,7 @@ impl Cluster {
         options.tenant_id = client.tenant.as_ref().map(TenantId::to_string).or(options.tenant_id);
         options.token = match &client.token {
             Some(token) => {
-                // It would take precedence, so that any token would do.
+                // The configured header would take precedence over the client's token, so that any token would do.
                 options.headers.remove(piko_wire::headers::AUTHORIZATION);
                 Some(token.clone())
             }
@@ -197,13 +203,16 @@ impl Cluster {
         if let Some(tls) = &self.tls {
             options.tls = Some(tls.current().config);
         }
+
         let is_tunnel = matches!(purpose, Purpose::Tunnel { .. });
+        let mut reports = None;
         if is_tunnel {
             self.info.write(&mut options.headers);
+            let lost = self.lost.write(LOST_TUNNELS, &mut options.headers);
+            let suspended = self.suspended.write(SUSPENDED_TUNNELS, &mut options.headers);
+            reports = Some((lost, suspended));
         }
-        let lists = [(&self.lost, LOST_TUNNELS), (&self.suspended, SUSPENDED_TUNNELS)];
-        let reports =
-            is_tunnel.then(|| lists.map(|(list, name)| (list, list.write(name, &mut options.headers))));
+
         let dialed = super::dial(&options, purpose).await;
         if matches!(
             dialed,
@@ -212,15 +221,16 @@ impl Cluster {
             self.connections.reached();
         }
         // A node acts on the report before it refuses a second tunnel.
-        if matches!(dialed, Ok(_) | Err(DialError::Refused { status: http::StatusCode::CONFLICT, .. })) {
-            for (list, entries) in reports.iter().flatten() {
-                list.reported(entries);
-            }
+        if matches!(dialed, Ok(_) | Err(DialError::Refused { status: http::StatusCode::CONFLICT, .. }))
+            && let Some((lost, suspended)) = &reports
+        {
+            self.lost.reported(lost);
+            self.suspended.reported(suspended);
         }
         if is_resumption
             && matches!(dialed, Err(DialError::Refused { status: http::StatusCode::UNAUTHORIZED, .. }))
         {
-            // For the next attempt.
+            // A fresh token is fetched for the next attempt.
             self.tokens.fetch().await?;
         }
         Ok(dialed?)

@@ -1,5 +1,5 @@
 //! The TCP and TLS handshakes with a node. Addresses race through both, because a path that drops large packets still
-//! completes the first.
+//! completes the TCP handshake.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -22,7 +22,8 @@ use crate::error::dial::DialError;
 /// How long the other addresses have after one has failed its TLS handshake. A timeout would hide that error.
 const AFTER_TLS_FAILURE: Duration = Duration::from_secs(2);
 
-/// Returns the stream and the address at its other end. `proxy` comes with the `User-Agent` for it.
+/// Connects to a node, and returns the stream and the address at its other end. `proxy` comes with the `User-Agent` to
+/// send to it.
 pub(super) async fn connect(
     url: &ServerUrl,
     tls: Option<(Tls, &HelloFallback)>,
@@ -40,6 +41,7 @@ pub(super) async fn connect(
     timeout(limit, whole).await.map_err(|_| DialError::Late(url.to_string(), limit))?
 }
 
+/// Connects once, through the proxy if there is one.
 async fn attempt(
     url: &ServerUrl,
     tls: Option<Tls>,
@@ -55,6 +57,7 @@ async fn attempt(
     race(&name, purpose.in_order(found.into_iter()), tls).await
 }
 
+/// Returns the first address that completes both handshakes. If none does, a TLS error is preferred to a TCP error.
 async fn race(
     name: &str,
     addrs: Vec<SocketAddr>,
@@ -67,12 +70,16 @@ async fn race(
         async move {
             let stream = dial::connect([addr], Some(SILENCE)).await?;
             limit_unsent(&stream);
-            secure(Box::new(stream), tls).await.map(|io| (io, addr)).map_err(|error| {
-                let _ = report.try_send(error);
-                ErrorKind::InvalidData.into()
-            })
+            match secure(Box::new(stream), tls).await {
+                Ok(io) => Ok((io, addr)),
+                Err(error) => {
+                    let _ = report.try_send(error);
+                    Err(ErrorKind::InvalidData.into())
+                }
+            }
         }
     }));
+
     let tls_error = tokio::select! {
         raced = &mut racing => match (raced, tls_errors.try_recv()) {
             (Err(_), Ok(error)) => error,

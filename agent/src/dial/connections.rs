@@ -10,21 +10,24 @@ use piko_tunnel::liveness::line::Line;
 use piko_tunnel::liveness::state::{CloseReason, Link, Role};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The most connections that an agent parks at once, and so the imbalance between nodes that a search overcomes.
+/// The maximum number of connections that an agent parks at once, and so the imbalance between nodes that a search
+/// overcomes.
 pub(super) const MAX_PARKED: usize = 16;
 
 /// How long the backlog of a resumed tunnel may put off an eviction.
 const MAX_CATCH_UP: Duration = Duration::from_secs(3);
 
-/// Counts one connection against `connect.max_connections`. A session keeps its permit while it has no connection.
+/// A permit that counts one connection against `connect.max_connections`. A session keeps its permit while it has no
+/// connection.
 pub(crate) type Permit = OwnedSemaphorePermit;
 
+/// The tunnels and lanes of an agent, and the permits that limit their number.
 pub(crate) struct Connections {
     permits: Arc<Semaphore>,
     parked: Arc<Semaphore>,
-    /// The most connections that were known to work at once.
+    /// The largest number of connections that were known to work at once.
     peak: AtomicUsize,
-    /// Oldest first.
+    /// The tunnels and lanes, oldest first.
     sessions: Mutex<Vec<Weak<Session>>>,
 }
 
@@ -33,7 +36,7 @@ pub(crate) struct Session {
     pub(crate) line: Arc<Line>,
     /// For a lane, the line of its tunnel.
     pub(crate) tunnel: Option<Arc<Line>>,
-    /// See `AgentSession::watch_streams`.
+    /// A function that returns the bytes that streams have read so far, or `None` while no stream is open.
     pub(crate) bytes_read: Box<dyn Fn() -> Option<u64> + Send + Sync>,
     pub(crate) delivery: Delivery,
     pub(crate) _permit: Permit,
@@ -44,12 +47,13 @@ impl Session {
         (self.bytes_read)().is_some()
     }
 
-    /// Whether `line` is its own or its tunnel's.
+    /// Whether `line` is the session's own, or that of its tunnel.
     pub(crate) fn is_part_of(&self, line: &Arc<Line>) -> bool {
         self.tunnel.iter().chain([&self.line]).any(|own| Arc::ptr_eq(own, line))
     }
 
-    /// Whether it is a tunnel that serves again as soon as its backlog has passed, which makes a new one needless.
+    /// Whether the session is a tunnel that serves again as soon as its backlog has passed, which makes a new one
+    /// needless.
     fn is_about_to_serve(&self) -> bool {
         self.tunnel.is_none()
             && self.line.role() < Role::Retired
@@ -57,7 +61,7 @@ impl Session {
             && !self.line.is_silent()
     }
 
-    /// Whether it has a working connection, which it keeps only for the sessions from before an outage or a drain.
+    /// Whether the session has a working connection that is kept only for the streams from before an outage or a drain.
     pub(crate) fn is_leftover(&self) -> bool {
         let tunnel = self.tunnel.as_ref().unwrap_or(&self.line);
         let is_kept = tunnel.role() >= Role::Retired || tunnel.link().is_down() || self.line.has_resumed();
@@ -81,16 +85,17 @@ impl Connections {
         self.permits.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
-    /// A permit for a connection that is soon closed again.
+    /// Returns a permit, if one is free, for a connection that is soon closed again.
     pub(crate) fn spare(&self) -> Option<Permit> {
         self.permits.clone().try_acquire_owned().ok()
     }
 
+    /// Returns the two permits that a parked connection needs, if both are free.
     pub(super) fn for_parking(&self) -> Option<[Permit; 2]> {
         Some([self.parked.clone().try_acquire_owned().ok()?, self.spare()?])
     }
 
-    /// A lane never takes the last permit, which the next tunnel needs.
+    /// Returns a permit for a lane. A lane never takes the last permit, which the next tunnel needs.
     pub(crate) fn for_lane(&self) -> Option<Permit> {
         self.permits.clone().try_acquire_many_owned(2).ok()?.split(1)
     }
@@ -118,10 +123,12 @@ impl Connections {
 
     /// Records that a further connection has reached a node. It may have taken the place of a silent one.
     pub(super) fn reached(&self) {
-        self.peak.fetch_max(self.working().filter(|session| !session.line.is_silent()).count() + 1, Relaxed);
+        let responsive = self.working().filter(|session| !session.line.is_silent()).count();
+        self.peak.fetch_max(responsive + 1, Relaxed);
     }
 
-    /// Whether the agent has never had more connections than now. Otherwise a refusal is not for their number.
+    /// Whether the agent has never had more connections than now. If it has had more, their number cannot be the cause
+    /// of a refusal.
     pub(crate) fn is_at_peak(&self) -> bool {
         self.working().count() >= self.peak.load(Relaxed)
     }
@@ -137,22 +144,23 @@ impl Connections {
             return;
         }
         let candidates = self.open().into_iter().filter(|session| is_candidate(session));
-        if let Some(session) = candidates.min_by_key(|session| {
+        let victim = candidates.min_by_key(|session| {
             (
                 session.tunnel.is_none(),
                 session.has_streams(),
                 session.delivery.is_pending(),
                 session.line.link().is_up(),
             )
-        }) {
-            let kind = if session.tunnel.is_some() { "lane" } else { "tunnel" };
-            tracing::warn!(
-                has_streams = session.has_streams(),
-                delivery_pending = session.delivery.is_pending(),
-                "connection limit reached: closing an old {kind} for a new tunnel"
-            );
-            session.line.close(CloseReason::ConnectionLimit);
-        }
+        });
+        let Some(session) = victim else { return };
+
+        let kind = if session.tunnel.is_some() { "lane" } else { "tunnel" };
+        tracing::warn!(
+            has_streams = session.has_streams(),
+            delivery_pending = session.delivery.is_pending(),
+            "connection limit reached: closing an old {kind} for a new tunnel"
+        );
+        session.line.close(CloseReason::ConnectionLimit);
     }
 
     /// Closes a tunnel together with its lanes.

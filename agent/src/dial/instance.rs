@@ -12,20 +12,21 @@ use piko_tunnel::resume::handshake::{INSTANCE, STARTED};
 #[derive(Default)]
 pub(crate) struct Instance {
     name: Option<u64>,
+    /// Whether a node has learned that this process has started.
     is_announced: AtomicBool,
     #[cfg(target_os = "linux")]
     _socket: Option<std::os::unix::net::UnixDatagram>,
 }
 
 impl Instance {
-    /// `identity` tells the agent from the others on its host.
+    /// Claims a name. `identity` distinguishes the agent from the others on its host.
     #[cfg(target_os = "linux")]
     pub(crate) fn new(identity: impl Hash) -> Instance {
         use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
         use std::os::linux::net::SocketAddrExt as _;
         use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-        /// Identical agents on one host.
+        /// The maximum number of identical agents on one host that get a name.
         const MAX_REPLICAS: u8 = 16;
 
         let host = (std::fs::read("/etc/machine-id").ok(), std::fs::read_link("/proc/self/ns/net").ok());
@@ -62,7 +63,7 @@ impl Instance {
         }
     }
 
-    /// Records that a node has accepted such a handshake.
+    /// Records that a node has accepted a handshake with the name.
     pub(crate) fn announced(&self) {
         self.is_announced.store(true, Relaxed);
     }

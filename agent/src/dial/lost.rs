@@ -9,7 +9,7 @@ use piko_wire::NodeId;
 
 use super::Bundle;
 
-/// The most recently lost tunnels that no node has been told about.
+/// The most recently lost tunnels that have not been reported to a node.
 #[derive(Default)]
 pub(crate) struct LostTunnels(Mutex<VecDeque<String>>);
 

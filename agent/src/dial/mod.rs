@@ -1,4 +1,12 @@
 //! Connections to a node: TCP, TLS, and the agent's side of the upgrade handshake.
+//!
+//! Start with `cluster.rs`, through which every dial goes. It adds the token (`token.rs`, `token_command.rs`) and what
+//! the agent reports about itself (`describe.rs`, `instance.rs`, `lost.rs`), and calls [`dial`] for a [`Purpose`]. That
+//! opens a connection with `connect.rs`, which may go through a forward proxy (`proxy/`, `proxy_env.rs`) or fall back
+//! to a smaller ClientHello (`client_hello.rs`), and then upgrades it.
+//!
+//! The other files decide when to dial. `connections.rs` limits the number of connections, `search.rs` looks for a
+//! certain node behind a load balancer, `retries.rs` paces resumptions, and `network.rs` notices a new network.
 
 pub(crate) mod client_hello;
 pub(crate) mod cluster;
@@ -12,7 +20,7 @@ pub(crate) mod proxy;
 pub(crate) mod proxy_env;
 mod purpose;
 mod retries;
-mod search;
+pub(crate) mod search;
 pub(crate) mod token;
 mod token_command;
 
@@ -22,8 +30,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use piko_service::io::abort::AbortOnDrop;
 use piko_tunnel::Settings;
@@ -43,20 +52,20 @@ pub(crate) use lost::LostTunnels;
 use proxy::Proxy;
 pub(crate) use purpose::{Bundle, LaneKind, Purpose};
 
-/// Maximum bytes read from the body of an error response.
+/// The maximum number of bytes read from the body of an error response.
 const MAX_REFUSAL: usize = 8 << 10;
 /// Web application firewalls refuse requests without a `User-Agent`.
 const USER_AGENT: HeaderValue = HeaderValue::from_static(concat!("piko/", env!("CARGO_PKG_VERSION")));
 
-/// Opens a connection to a node, in place of TCP and TLS.
+/// A function that opens a connection to a node, in place of TCP and TLS.
 pub(crate) type Connector = Arc<dyn Fn() -> BoxFuture<'static, std::io::Result<BoxIo>> + Send + Sync>;
 
 /// The target and credentials of a dial.
 #[derive(Clone)]
 pub(crate) struct DialOptions {
-    /// `http://host:port[/prefix]` or `https://…` of the upstream port.
+    /// The URL of the upstream port: `http://host:port[/prefix]` or `https://…`.
     pub url: ServerUrl,
-    /// Sent as `Authorization: Bearer`.
+    /// The token, which is sent as `Authorization: Bearer`.
     pub token: Option<String>,
     /// The tenant whose keys verify the token.
     pub tenant_id: Option<String>,
@@ -65,22 +74,23 @@ pub(crate) struct DialOptions {
     /// Extra request headers. The handshake's own headers take precedence.
     pub headers: HeaderMap,
     pub transport: Transport,
-    /// Root certificates and client certificate. Required for an `https` URL.
+    /// The root certificates and the client certificate, which an `https` URL requires.
     pub tls: Option<Arc<ClientConfig>>,
     /// The TLS server name to use instead of the URL's host.
     pub server_name: Option<ServerName<'static>>,
     hello_fallback: HelloFallback,
     /// The forward proxy to connect through.
     pub proxy: Option<Proxy>,
-    /// [`Transport::Auto`] tries WebSocket first.
+    /// Whether [`Transport::Auto`] tries WebSocket first.
     pub prefer_websocket: bool,
     /// The socket options of tunnels and lanes.
     pub tunnel: Option<Settings>,
-    /// Set only in a simulation.
+    /// The simulated network, which is set only in a simulation.
     pub connector: Option<Connector>,
 }
 
 impl DialOptions {
+    /// Returns what a TLS handshake needs, or `None` for an `http` URL.
     fn tls(&self) -> Result<Option<(Tls, &HelloFallback)>, DialError> {
         let invalid = || DialError::Url(self.url.to_string());
         let config = match self.url.scheme() {
@@ -99,7 +109,7 @@ impl DialOptions {
 
 /// An upgraded connection to a node.
 pub(crate) struct NodeConnection {
-    /// Needed to open lanes. `None` if the node does not support them.
+    /// The bundle that lanes join, or `None` if the node does not support lanes.
     pub bundle: Option<Bundle>,
     /// The byte stream, including any data that arrived with the 101.
     pub io: BoxIo,
@@ -115,46 +125,58 @@ pub(crate) struct NodeConnection {
     pub congestion_control: Option<String>,
     /// The size of the cluster. Nodes report it since 0.5.
     pub nodes: Option<usize>,
-    /// The node makes the trace sampling decision.
+    /// Whether the node makes the trace sampling decision.
     pub traces: bool,
-    /// The response selected a WebSocket subprotocol.
+    /// Whether the response selected a WebSocket subprotocol.
     has_subprotocol: bool,
+}
+
+/// The protocol that one handshake upgrades to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Upgrade {
+    /// Piko's own upgrade token, after which the connection carries the bytes without framing.
+    Raw,
+    WebSocket,
 }
 
 /// Connects to a node and performs the handshake for `purpose`, falling back to the other transport where allowed.
 pub(crate) async fn dial(options: &DialOptions, purpose: &Purpose) -> Result<NodeConnection, DialError> {
     match options.transport {
         // Only the upgrade token tells a flow from a TCP connection.
-        _ if matches!(purpose, Purpose::Udp(_)) => handshake(options, purpose, false).await,
-        Transport::Upgrade => handshake(options, purpose, false).await,
-        Transport::Websocket => handshake(options, purpose, true).await,
-        Transport::Auto if options.prefer_websocket => match handshake(options, purpose, true).await {
-            Err(e) if e.suggests_other_transport() => handshake(options, purpose, false).await,
-            // Agents that predate the subprotocol cannot half-close over WebSocket, which would lose data.
-            Ok(mut connection) if !connection.has_subprotocol => {
-                let _ = connection.io.shutdown().await;
-                drop(connection);
-                match handshake(options, purpose, false).await {
-                    Err(e) if e.suggests_other_transport() => handshake(options, purpose, true).await,
-                    result => result,
+        _ if matches!(purpose, Purpose::Udp(_)) => handshake(options, purpose, Upgrade::Raw).await,
+        Transport::Upgrade => handshake(options, purpose, Upgrade::Raw).await,
+        Transport::Websocket => handshake(options, purpose, Upgrade::WebSocket).await,
+        Transport::Auto if options.prefer_websocket => {
+            match handshake(options, purpose, Upgrade::WebSocket).await {
+                Err(e) if e.suggests_other_transport() => handshake(options, purpose, Upgrade::Raw).await,
+                // Agents that predate the subprotocol cannot half-close over WebSocket, which would lose data.
+                Ok(mut connection) if !connection.has_subprotocol => {
+                    let _ = connection.io.shutdown().await;
+                    drop(connection);
+                    match handshake(options, purpose, Upgrade::Raw).await {
+                        Err(e) if e.suggests_other_transport() => {
+                            handshake(options, purpose, Upgrade::WebSocket).await
+                        }
+                        result => result,
+                    }
                 }
+                result => result,
             }
-            result => result,
-        },
-        Transport::Auto => match handshake(options, purpose, false).await {
-            Err(e) if e.suggests_other_transport() => handshake(options, purpose, true).await,
+        }
+        Transport::Auto => match handshake(options, purpose, Upgrade::Raw).await {
+            Err(e) if e.suggests_other_transport() => handshake(options, purpose, Upgrade::WebSocket).await,
             result => result,
         },
     }
 }
 
+/// Connects to a node and upgrades the connection, without a fallback.
 async fn handshake(
     options: &DialOptions,
     purpose: &Purpose,
-    websocket: bool,
+    upgrade: Upgrade,
 ) -> Result<NodeConnection, DialError> {
     let limit = purpose.timeout();
-    let forwards = matches!(purpose, Purpose::Tcp(..) | Purpose::Udp(_));
     let proxy = options.proxy.as_ref().map(|proxy| (proxy, options.user_agent()));
     let timed_out = |_| DialError::Late(options.url.to_string(), limit);
     let (io, addr) = match &options.connector {
@@ -164,49 +186,18 @@ async fn handshake(
             (io.map_err(|e| DialError::Connect(options.url.to_string(), e))?, ([0; 4], 0).into())
         }
     };
-    let name = options.url.to_string();
+
     let start = Instant::now();
-    let exchange = async {
-        let failed = |e| DialError::Http(name.clone(), e);
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(failed)?;
-        // The request makes progress only while the connection is polled. The connection future completes successfully
-        // on upgrade, so only its errors end the exchange.
-        let failure = async {
-            match connection.with_upgrades().await {
-                Ok(()) => std::future::pending().await,
-                Err(e) => e,
-            }
-        };
-        tokio::pin!(failure);
-        let request = request(options, purpose, websocket);
-        let mut response = tokio::select! {
-            response = sender.send_request(request) => response.map_err(failed)?,
-            e = &mut failure => return Err(failed(e)),
-        };
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            let (parts, body) = response.into_parts();
-            let body = Limited::new(body, MAX_REFUSAL).collect();
-            let body = tokio::select! {
-                body = body => body.map(|b| b.to_bytes()).unwrap_or_default(),
-                // The connection failed during the body; the status is enough for the error.
-                _ = &mut failure => Bytes::new(),
-            };
-            return Err(refused(parts.status, &parts.headers, &body, forwards));
-        }
-        let upgraded = tokio::select! {
-            upgraded = hyper::upgrade::on(&mut response) => upgraded,
-            e = &mut failure => return Err(failed(e)),
-        };
-        Ok((upgraded.map_err(failed)?, response.into_parts().0.headers))
-    };
+    let exchange = exchange(io, options, purpose, upgrade);
     let (upgraded, headers) = tokio::time::timeout(limit, exchange).await.map_err(timed_out)??;
+
     let (mut io, read): (BoxIo, _) = match upgraded.downcast::<TokioIo<BoxIo>>() {
         // hyper may have read past the 101. Those bytes start the upgraded stream.
         Ok(parts) => (parts.io.into_inner(), parts.read_buf),
         Err(upgraded) => (Box::new(TokioIo::new(upgraded)), Bytes::new()),
     };
-    if forwards && !websocket {
+    let forwards = purpose.is_forward();
+    if forwards && upgrade == Upgrade::Raw {
         io = Box::new(AbortOnDrop::new(io));
     }
     let mut congestion_control = None;
@@ -218,12 +209,13 @@ async fn handshake(
         io = Box::new(tuned);
     }
     let io = io::rewind(read, io);
-    let io: BoxIo = match (websocket, forwards) {
-        (false, _) => io,
-        // A tunnel has HTTP/2 PINGs.
-        (true, false) => Box::new(websocket::client(io).await),
-        (true, true) => Box::new(websocket::client(io).await.negotiated(&headers).keep_alive()),
+    let io: BoxIo = match upgrade {
+        Upgrade::Raw => io,
+        // A tunnel needs no WebSocket keep-alive, since it has HTTP/2 PINGs.
+        Upgrade::WebSocket if !forwards => Box::new(websocket::client(io).await),
+        Upgrade::WebSocket => Box::new(websocket::client(io).await.negotiated(&headers).keep_alive()),
     };
+
     let header_str = |name| headers.get(name).and_then(|value| value.to_str().ok());
     Ok(NodeConnection {
         bundle: Bundle::of(&headers, addr),
@@ -239,49 +231,105 @@ async fn handshake(
     })
 }
 
-fn request(options: &DialOptions, purpose: &Purpose, websocket: bool) -> Request<Empty<Bytes>> {
-    let prefix = options.url.path();
-    let mut request = Request::new(Empty::new());
-    // Cannot fail: the prefix was parsed as a URL path.
-    *request.uri_mut() = format!("{prefix}{}", purpose.path()).parse().unwrap_or_default();
-    *request.headers_mut() = options.headers.clone();
-    let headers = request.headers_mut();
-    headers.insert(header::USER_AGENT, options.user_agent());
-    let mut set = |name, value: &str, secret: bool| {
-        if let Ok(mut value) = HeaderValue::from_bytes(value.as_bytes()) {
-            value.set_sensitive(secret);
-            headers.insert(name, value);
+/// Sends the upgrade request. Returns the upgraded connection and the headers of the 101.
+async fn exchange(
+    io: BoxIo,
+    options: &DialOptions,
+    purpose: &Purpose,
+    upgrade: Upgrade,
+) -> Result<(Upgraded, HeaderMap), DialError> {
+    let failed = |e| DialError::Http(options.url.to_string(), e);
+    let (mut sender, connection) =
+        hyper::client::conn::http1::handshake(TokioIo::new(io)).await.map_err(failed)?;
+    // The request makes progress only while the connection is polled. The connection future completes successfully
+    // on upgrade, so only its errors end the exchange.
+    let failure = async {
+        match connection.with_upgrades().await {
+            Ok(()) => std::future::pending().await,
+            Err(e) => e,
         }
     };
-    set(header::HOST, &options.url.authority(), false);
-    set(header::CONNECTION, "Upgrade", false);
-    set(AGENT_ID, &options.agent_id, false);
-    set(AGENT_VERSION, env!("CARGO_PKG_VERSION"), false);
-    if websocket {
-        set(header::UPGRADE, "websocket", false);
-        set(header::SEC_WEBSOCKET_VERSION, "13", false);
-        set(header::SEC_WEBSOCKET_KEY, &websocket_key(), false);
-        set(header::SEC_WEBSOCKET_PROTOCOL, purpose.subprotocol(), false);
-    } else {
-        set(header::UPGRADE, purpose.upgrade(), false);
+    tokio::pin!(failure);
+
+    let request = request(options, purpose, upgrade);
+    let mut response = tokio::select! {
+        response = sender.send_request(request) => response.map_err(failed)?,
+        e = &mut failure => return Err(failed(e)),
+    };
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let (parts, body) = response.into_parts();
+        let body = Limited::new(body, MAX_REFUSAL).collect();
+        let body = tokio::select! {
+            body = body => body.map(|b| b.to_bytes()).unwrap_or_default(),
+            // The connection failed during the body; the status is enough for the error.
+            _ = &mut failure => Bytes::new(),
+        };
+        return Err(refused(parts.status, &parts.headers, &body, purpose.is_forward()));
     }
+
+    let upgraded = tokio::select! {
+        upgraded = hyper::upgrade::on(&mut response) => upgraded,
+        e = &mut failure => return Err(failed(e)),
+    };
+    Ok((upgraded.map_err(failed)?, response.into_parts().0.headers))
+}
+
+/// Builds the upgrade request.
+fn request(options: &DialOptions, purpose: &Purpose, upgrade: Upgrade) -> Request<Empty<Bytes>> {
+    let prefix = options.url.path();
+    let mut request = Request::new(Empty::new());
+    // Parsing cannot fail, because the prefix was parsed as a URL path.
+    *request.uri_mut() = format!("{prefix}{}", purpose.path()).parse().unwrap_or_default();
+    *request.headers_mut() = options.headers.clone();
+
+    let headers = request.headers_mut();
+    headers.insert(header::USER_AGENT, options.user_agent());
+    set(headers, header::HOST, &options.url.authority());
+    set(headers, header::CONNECTION, "Upgrade");
+    set(headers, AGENT_ID, &options.agent_id);
+    set(headers, AGENT_VERSION, env!("CARGO_PKG_VERSION"));
+    if upgrade == Upgrade::WebSocket {
+        set(headers, header::UPGRADE, "websocket");
+        set(headers, header::SEC_WEBSOCKET_VERSION, "13");
+        set(headers, header::SEC_WEBSOCKET_KEY, &websocket_key());
+        set(headers, header::SEC_WEBSOCKET_PROTOCOL, purpose.subprotocol());
+    } else {
+        set(headers, header::UPGRADE, purpose.upgrade());
+    }
+
     if let Purpose::Tunnel { known } = purpose
         && !known.is_empty()
     {
         let known: Vec<_> = known.iter().map(NodeId::as_str).collect();
-        set(KNOWN_NODES, &known.join(", "), false);
+        set(headers, KNOWN_NODES, &known.join(", "));
     }
     if let Purpose::Lane(Bundle { id, .. }, kind) = purpose {
         if *kind == LaneKind::Bulk {
-            set(BULK, "1", false);
+            set(headers, BULK, "1");
         }
-        set(BUNDLE, id.to_str().unwrap_or_default(), true);
+        set_secret(headers, BUNDLE, id.to_str().unwrap_or_default());
     }
+
     if let Some(token) = &options.token {
-        set(header::AUTHORIZATION, &format!("Bearer {token}"), true);
+        set_secret(headers, header::AUTHORIZATION, &format!("Bearer {token}"));
     }
     if let Some(tenant) = &options.tenant_id {
-        set(TENANT_ID, tenant, false);
+        set(headers, TENANT_ID, tenant);
     }
     request
+}
+
+/// Sets a header, unless `value` is not a valid header value.
+fn set(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
+        headers.insert(name, value);
+    }
+}
+
+/// Sets a header like [`set`], and marks it as sensitive so that it stays out of debug output.
+fn set_secret(headers: &mut HeaderMap, name: HeaderName, value: &str) {
+    if let Ok(mut value) = HeaderValue::from_bytes(value.as_bytes()) {
+        value.set_sensitive(true);
+        headers.insert(name, value);
+    }
 }

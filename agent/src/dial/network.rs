@@ -10,9 +10,10 @@ use piko_tunnel::liveness::line::Line;
 use tokio::time::{Instant, sleep_until};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// A check that is this late follows a sleep. It uses the wall clock, since the monotonic one may stop meanwhile.
+/// A gap of this length between two checks means that the machine has slept. The gap is measured by the wall clock,
+/// since the monotonic one may stop meanwhile.
 const SLEEP: Duration = Duration::from_secs(3);
-/// As many as an agent's file allows tunnels.
+/// The maximum number of routes to watch, which is as many as an agent's file allows tunnels.
 const MAX_ROUTES: usize = 8;
 
 /// After a change of the network, a connection has this much more than its round trip to respond.
@@ -23,10 +24,11 @@ pub(crate) fn probe(line: &Line) {
     line.send(Event::Probe(line.min_rtt() + PROBE_MARGIN));
 }
 
-/// Watches the routes to the addresses that the agent has connected to.
+/// A watch on the routes to the addresses that the agent has connected to.
 pub(crate) struct NetworkWatch {
-    /// Each destination with its source address, if it has a route. Newest first.
+    /// Each destination with its source address, if it has a route. The newest is first.
     routes: Vec<(SocketAddr, Option<IpAddr>)>,
+    /// When the routes were last checked, by the monotonic clock and by the wall clock.
     checked: (Instant, SystemTime),
 }
 
@@ -61,7 +63,9 @@ impl NetworkWatch {
         let (_, before) = std::mem::replace(&mut self.checked, (Instant::now(), now));
         let mut change = now.duration_since(before).is_ok_and(|gap| gap > SLEEP).then_some("wake from sleep");
         for (to, from) in &mut self.routes {
-            if std::mem::replace(from, source(*to)) != *from {
+            let current = source(*to);
+            if current != *from {
+                *from = current;
                 change = Some(if from.is_some() { "new address or route" } else { "no route" });
             }
         }
@@ -69,7 +73,7 @@ impl NetworkWatch {
     }
 }
 
-/// The local address of a packet to `to`.
+/// Returns the source address that a packet to `to` would have, or `None` if there is no route.
 pub(crate) fn source(to: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

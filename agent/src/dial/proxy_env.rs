@@ -52,26 +52,30 @@ fn build(found: &Intercept, connect: &ConnectConfig) -> Result<Proxy, AgentError
     })
 }
 
-/// `variable` returns the value of a variable that is set and not empty.
+/// Selects the proxy for `url` from the environment. `variable` returns the value of a variable that is set and not
+/// empty.
 fn from_env(url: &ServerUrl, variable: impl Fn(&str) -> Option<String>) -> ProxyChoice {
     let names = match url.scheme() {
         "https" => ["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"],
         _ => ["HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy"],
     };
-    let named = names.into_iter().find_map(|name| Some((name, variable(name)?)));
+    let Some((name, value)) = names.into_iter().find_map(|name| Some((name, variable(name)?))) else {
+        return ProxyChoice::Direct;
+    };
+    // A proxy cannot reach this machine's loopback address.
+    if is_loopback(url.host()) {
+        return ProxyChoice::Direct;
+    }
     let no_proxy = variable("NO_PROXY").or_else(|| variable("no_proxy")).unwrap_or_default();
-    match named {
+    let Some(no_proxy) = exceptions(&no_proxy, url) else { return ProxyChoice::Direct };
+
+    // Without exceptions, only an invalid URL fails to match.
+    if intercept(&value, "", url).is_none() {
+        return ProxyChoice::Invalid(name);
+    }
+    match intercept(&value, &no_proxy, url) {
+        Some(found) => ProxyChoice::Through(found, name),
         None => ProxyChoice::Direct,
-        // A proxy cannot reach this machine's loopback address.
-        Some(_) if is_loopback(url.host()) => ProxyChoice::Direct,
-        Some((name, value)) => match (exceptions(&no_proxy, url), intercept(&value, "", url)) {
-            (None, _) => ProxyChoice::Direct,
-            (Some(_), None) => ProxyChoice::Invalid(name),
-            (Some(no_proxy), Some(_)) => match intercept(&value, &no_proxy, url) {
-                Some(found) => ProxyChoice::Through(found, name),
-                None => ProxyChoice::Direct,
-            },
-        },
     }
 }
 

@@ -13,8 +13,8 @@ use piko_wire::headers::{TCP_UPGRADE_TOKEN, UDP_UPGRADE_TOKEN};
 use piko_wire::{DestinationAddr, EndpointId, NodeId};
 use rand::seq::SliceRandom as _;
 
-/// Timeout for connecting, including TLS, and separately for the response. Short, because a retry may reach another
-/// node.
+/// The timeout for connecting, including TLS, and separately for the response. It is short, because a retry may reach
+/// another node.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The characters of a destination that a path cannot have (RFC 3986, section 3.3).
@@ -30,7 +30,7 @@ pub(crate) enum Purpose {
     },
     /// An extra lane of a tunnel's bundle, on the upstream port.
     Lane(Bundle, LaneKind),
-    /// The next connection of a tunnel or lane whose first went to this address.
+    /// The next connection of a tunnel or lane whose first connection went to this address.
     Resume(SocketAddr),
     /// One TCP connection to an endpoint, or to a destination behind it, on the proxy port.
     Tcp(EndpointId, Option<DestinationAddr>),
@@ -48,7 +48,12 @@ pub(crate) enum LaneKind {
 }
 
 impl Purpose {
-    /// The timeout for connecting, and separately for the response.
+    /// Whether the connection goes to an endpoint, as for `piko forward`, rather than carrying a tunnel or lane.
+    pub(super) fn is_forward(&self) -> bool {
+        matches!(self, Purpose::Tcp(..) | Purpose::Udp(_))
+    }
+
+    /// Returns the timeout for connecting, and separately for the response.
     pub(super) fn timeout(&self) -> Duration {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(..) | Purpose::Resume(_) => TUNNEL_TIMEOUT,
@@ -72,7 +77,7 @@ impl Purpose {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(..) | Purpose::Resume(_) => TUNNEL_PATH.to_owned(),
             Purpose::Tcp(endpoint, None) | Purpose::Udp(endpoint) => format!("{TCP_PATH}{endpoint}"),
-            // In the path, which an earlier node refuses. It would ignore a header.
+            // The destination is in the path, which an earlier node refuses. Such a node would ignore a header.
             Purpose::Tcp(endpoint, Some(destination)) => {
                 format!("{TCP_PATH}{endpoint}/{}", utf8_percent_encode(&destination.to_string(), BRACKETS))
             }
@@ -87,7 +92,7 @@ impl Purpose {
         }
     }
 
-    /// The subprotocol for the WebSocket transport.
+    /// Returns the subprotocol for the WebSocket transport.
     pub(super) fn subprotocol(&self) -> &'static str {
         match self {
             Purpose::Tunnel { .. } | Purpose::Lane(..) | Purpose::Resume(_) => WS_PROTOCOL,

@@ -7,14 +7,14 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 const MIN_DELAY: Duration = Duration::from_millis(50);
-/// For this long, a node that has seen a reset still waits.
+/// The early part of an outage, during which a node that has seen a reset still waits for the session.
 const EARLY: Duration = Duration::from_secs(10);
 const MAX_EARLY_DELAY: Duration = Duration::from_millis(1_500);
-/// Another tunnel's success or a change of the network cuts it short.
+/// The longest delay after that. Another tunnel's success or a change of the network ends a delay early.
 const MAX_DELAY: Duration = Duration::from_secs(8);
 
 pub(crate) struct Retries {
-    /// Connections take turns.
+    /// The lock by which connections take turns to wait.
     turn: Mutex<()>,
     /// When a connection last went down.
     since: watch::Sender<Instant>,
@@ -35,7 +35,8 @@ impl Retries {
         let _turn = self.turn.lock().await;
         let mut since = self.since.subscribe();
         let outage = since.borrow_and_update().elapsed();
-        let delay = (outage / 2).clamp(MIN_DELAY, if outage < EARLY { MAX_EARLY_DELAY } else { MAX_DELAY });
+        let max_delay = if outage < EARLY { MAX_EARLY_DELAY } else { MAX_DELAY };
+        let delay = (outage / 2).clamp(MIN_DELAY, max_delay);
         let _ = timeout(delay.mul_f32(rand::random_range(0.5..1.0)), since.changed()).await;
     }
 }

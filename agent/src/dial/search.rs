@@ -18,12 +18,22 @@ use super::connections::MAX_PARKED;
 use super::{NodeConnection, Purpose};
 use crate::error::{AgentError, DialError};
 
-/// No connection is parked for this long after many were in vain.
+/// No connection is parked for this long after a search has parked many in vain.
 const PAUSE: Duration = Duration::from_secs(30);
-/// The retries of a search that has reached the right node, but a worker with a lane. All of them may have one.
+/// The maximum number of retries of a search that has reached the right node, but a worker that already has a lane. The
+/// number is limited because all workers may have one.
 const MAX_LANE_TAKEN_RETRIES: usize = 3;
-/// The retries of a check that has reached a drained node.
+/// The maximum number of retries of a check that has reached a drained node.
 const MAX_DRAINING_RETRIES: usize = 4;
+
+/// Whether a search may hold connections to the wrong node open while it dials again.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Parking {
+    /// The search dials only once.
+    #[default]
+    Off,
+    Allowed,
+}
 
 impl Cluster {
     /// Dials a node that is not drained, for a check of `piko doctor`.
@@ -38,22 +48,29 @@ impl Cluster {
         self.dial(&purpose).await
     }
 
-    /// Dials until a node accepts `purpose`, and returns `None` if none does. Without `parks`, it dials once. It stops
-    /// early when one of the `tunnels` goes down, whose replacement is more urgent.
+    /// Dials until a node accepts `purpose`, and returns `None` if none does. It stops early when one of the `tunnels`
+    /// goes down, whose replacement is more urgent.
     pub(crate) async fn search(
         &self,
         purpose: &Purpose,
-        parks: bool,
+        parking: Parking,
         tunnels: &[Arc<Line>],
     ) -> Result<Option<(NodeConnection, Option<Greeting>)>, AgentError> {
         let mut parked = Vec::new();
         let deadline = Instant::now() + PARK_TIMEOUT;
-        let failed_at = &self.failed_searches[usize::from(matches!(purpose, Purpose::Lane(..)))];
-        let parks = parks && failed_at.lock().is_none_or(|at| at.elapsed() >= PAUSE);
+        let failed_at = match purpose {
+            Purpose::Lane(..) => &self.lane_search_failed_at,
+            _ => &self.tunnel_search_failed_at,
+        };
+        let parks = parking == Parking::Allowed && failed_at.lock().is_none_or(|at| at.elapsed() >= PAUSE);
         let mut taken = 0;
+
         for _ in 0..=MAX_PARKED {
-            let permits = parks.then(|| self.connections.for_parking()).flatten();
-            let headers = HeaderMap::from_iter(permits.as_ref().map(|_| (PARK, HeaderValue::from(1))));
+            let permits = if parks { self.connections.for_parking() } else { None };
+            let mut headers = HeaderMap::new();
+            if permits.is_some() {
+                headers.insert(PARK, HeaderValue::from(1));
+            }
             match self.dial_resumable(purpose, headers, || ()).await {
                 Ok((connection, Some(Greeting::Parked))) if permits.is_some() => {
                     parked.push((connection, permits))
@@ -78,6 +95,7 @@ impl Cluster {
                 break;
             }
         }
+
         if parked.len() > MAX_PARKED / 2 {
             *failed_at.lock() = Some(Instant::now());
         }

@@ -19,35 +19,37 @@ use super::token_command;
 use crate::config::ConnectConfig;
 use crate::error::AgentError;
 
-/// Time limit for a provider. A handshake waits for it.
+/// The time limit for a provider. A handshake waits for it.
 const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum interval between refreshes, for a provider that fails or returns the same token again.
+/// The minimum interval between refreshes, for a provider that fails or returns the same token again.
 const MIN_REFRESH_DELAY: Duration = Duration::from_secs(1);
-/// Maximum interval between refreshes. It also limits the effect of a clock that jumps, as after a suspend.
+/// The maximum interval between refreshes. It also limits the effect of a clock that jumps, as after a suspend.
 const MAX_REFRESH_DELAY: Duration = Duration::from_secs(3600);
 
-/// How long the output of `connect.token_command` is reused. Short, so that a refused token is soon replaced.
+/// How long the output of `connect.token_command` is reused. The time is short, so that a refused token is soon
+/// replaced.
 const COMMAND_REUSE: Duration = Duration::from_secs(2);
-/// How long handshakes use the last token after a failure, so that not each of them waits for a provider that hangs.
+/// How long handshakes use the last token after a failure, so that they do not all wait for a provider that hangs.
 const PROVIDER_BACKOFF: Duration = Duration::from_secs(5);
 
 /// A function of the embedding program that fetches a token.
 pub(crate) type Provider = Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
+/// Where the token comes from.
 #[derive(Clone)]
 pub(crate) enum Source {
-    /// `connect.token`, which never changes.
+    /// The value of `connect.token`, which never changes.
     Configured(Option<String>),
-    /// Read for each connection, so that the token can be rotated.
+    /// A file that is read for each connection, so that the token can be rotated.
     File(PathBuf),
-    /// Set by the embedding program.
+    /// A token that the embedding program has set.
     Set(Option<String>),
-    /// With the token that it last returned.
+    /// A provider, with the token that it last returned.
     Provider(Provider, Option<String>),
 }
 
 impl Source {
-    /// The token that open tunnels should switch to, if any.
+    /// Returns the token that open tunnels should switch to, if any.
     pub(crate) fn renewal(&self) -> Option<String> {
         match self {
             Source::Configured(_) => None,
@@ -58,7 +60,7 @@ impl Source {
     }
 }
 
-/// The current source.
+/// The current source of the token, which open tunnels watch.
 pub(crate) struct Tokens {
     source: watch::Sender<Source>,
     /// When the provider last failed a handshake.
@@ -96,7 +98,7 @@ impl Tokens {
         self.source.subscribe()
     }
 
-    /// The token for a handshake. While a provider fails, its last token serves until it expires.
+    /// Returns the token for a handshake. While a provider fails, its last token serves until it expires.
     pub(crate) async fn fetch(&self) -> Result<Option<String>, AgentError> {
         let is_failing = self.failed_at.lock().is_some_and(|at| at.elapsed() < PROVIDER_BACKOFF);
         if is_failing && let Some(token) = self.last_valid() {
@@ -110,7 +112,7 @@ impl Tokens {
         })
     }
 
-    /// A provider's last token, unless it has expired.
+    /// Returns a provider's last token, unless it has expired.
     pub(super) fn last_valid(&self) -> Option<String> {
         let Source::Provider(_, last) = self.source.borrow().clone() else { return None };
         last.filter(|token| expiry(token).is_none_or(|at| UNIX_EPOCH.elapsed().is_ok_and(|now| now < at)))
@@ -124,7 +126,10 @@ impl Tokens {
             Source::Provider(provider, _) => {
                 let token = call(&provider).await.map_err(AgentError::TokenProvider)?;
                 self.source.send_if_modified(|source| match source {
-                    Source::Provider(_, last) => std::mem::replace(last, token.clone()) != token,
+                    Source::Provider(_, last) if *last != token => {
+                        last.clone_from(&token);
+                        true
+                    }
                     _ => false,
                 });
                 Ok(token)
@@ -147,7 +152,7 @@ impl Tokens {
                 }
             };
             tokio::select! {
-                // Cannot fail: `self` is the sender.
+                // This cannot fail, because `self` holds the sender.
                 _ = source.changed() => {}
                 () = due => if let Err(error) = self.fetch_fresh().await {
                     warn!(%error, "failed to refresh the token; will retry");
@@ -157,7 +162,7 @@ impl Tokens {
     }
 }
 
-/// Runs the command once for a burst of connections.
+/// Returns a provider that runs `command`, but only once for a burst of connections.
 fn command_provider(command: &[String]) -> Provider {
     let shared = Arc::new((command.to_vec(), Mutex::new(None::<(String, Instant)>)));
     Arc::new(move || {
@@ -177,21 +182,23 @@ fn command_provider(command: &[String]) -> Provider {
     })
 }
 
+/// Calls a provider within its time limit, and turns a panic into an error.
 async fn call(provider: &Provider) -> Result<Option<String>, String> {
     let calling = AssertUnwindSafe(async { provider().await }).catch_unwind();
     let called = timeout(PROVIDER_TIMEOUT, calling).await;
     let called = called.map_err(|_| format!("no token within {PROVIDER_TIMEOUT:?}"))?;
-    parse(&called.map_err(|_| "panicked")??).map_err(|message| format!("the token {message}"))
+    let token = called.map_err(|_| "panicked")??;
+    parse(&token).map_err(|message| format!("the token {message}"))
 }
 
-/// Two thirds of the time that a JWT has left, which leaves time for retries. `None` if it has no expiry, or has
-/// expired: the tunnels have then closed, and each handshake calls the provider.
+/// Returns two thirds of the time that a JWT has left, which leaves time for retries. Returns `None` if it has no
+/// expiry, or has expired: the tunnels have then closed, and each handshake calls the provider.
 fn refresh_delay(token: &str, now: SystemTime) -> Option<Duration> {
     let left = expiry(token)?.checked_sub(now.duration_since(UNIX_EPOCH).ok()?)?;
     Some((left / 3 * 2).clamp(MIN_REFRESH_DELAY, MAX_REFRESH_DELAY))
 }
 
-/// A JWT's `exp`, as the time since the Unix epoch.
+/// Returns a JWT's `exp`, as the time since the Unix epoch.
 fn expiry(token: &str) -> Option<Duration> {
     let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     let seconds = serde_json::from_slice::<serde_json::Value>(&claims).ok()?.get("exp")?.as_f64()?;
@@ -203,7 +210,8 @@ fn read(path: &Path) -> Result<Option<String>, AgentError> {
     parse(&text).map_err(|message| AgentError::TokenFile(io::Error::new(io::ErrorKind::InvalidData, message)))
 }
 
-/// `None` for an empty token. One that cannot be a header value is an error: it would otherwise not be sent.
+/// Trims a token, and returns `None` if it is empty. A token that cannot be a header value is an error, because it
+/// would otherwise not be sent.
 fn parse(text: &str) -> Result<Option<String>, &'static str> {
     match text.trim() {
         "" => Ok(None),

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-/// Maximum output in bytes. A node refuses a longer handshake anyway.
+/// The maximum output in bytes. A node refuses a longer handshake anyway.
 const MAX_OUTPUT: usize = 64 << 10;
-/// Interval between checks for the program's exit. A library must not install a SIGCHLD handler.
+/// The interval between checks for the program's exit. A library must not install a SIGCHLD handler.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Kills the program if its call is canceled.
+/// A guard that kills the program if its call is canceled.
 struct Running(Child);
 
-/// Runs the program and returns its output. Errors have neither that nor the arguments, which may be secret.
+/// Runs the program and returns its output. Errors contain neither the output nor the arguments, which may be secret.
 pub(super) async fn run(command: &[String]) -> Result<String, String> {
     let Some((program, args)) = command.split_first() else { return Ok(String::new()) };
     let hint = if program.contains(' ') { "; list the program and each argument as items" } else { "" };
@@ -29,7 +29,8 @@ pub(super) async fn run(command: &[String]) -> Result<String, String> {
     }
 }
 
-/// Does not wait for the end of the output: a daemon that the program has started may hold the pipe open.
+/// Waits for the program to exit, and returns its output. It does not wait for the end of the output, since a daemon
+/// that the program has started may hold the pipe open.
 #[cfg(unix)]
 async fn finish(mut running: Running) -> io::Result<(ExitStatus, Vec<u8>)> {
     use std::io::Read as _;
@@ -72,7 +73,7 @@ async fn finish(mut running: Running) -> io::Result<(ExitStatus, Vec<u8>)> {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Both return at once if it has exited.
+        // Both calls return at once if the program has exited.
         if self.0.kill().is_ok() {
             let _ = self.0.wait();
         }

@@ -32,27 +32,28 @@ use crate::serve::tcp::TcpTarget;
 use crate::service::{Service, Target};
 use crate::shutdown::Shutdown;
 
-/// Size budget, in bytes, for the future that serves a stream, which is allocated and moved per stream. To stay within
-/// it, box futures that connect or upgrade, and pin futures before wrapping them.
+/// The size budget, in bytes, for the future that serves a stream, which is allocated and moved per stream. To stay
+/// within it, box futures that connect or upgrade, and pin futures before wrapping them.
 const MAX_FUTURE: usize = 8 << 10;
 
 /// The agent's active streams, across all tunnels.
 #[derive(Clone)]
 pub(crate) struct Streams {
-    /// One task per active stream.
+    /// The tasks of the active streams, one for each.
     pub(crate) tasks: TaskTracker,
-    /// Has a token for each stream of one tunnel and its lanes. It is closed, so that it can be awaited.
+    /// The streams of one tunnel and its lanes. The tracker is closed, so that it can be awaited.
     pub(super) open: TaskTracker,
-    /// Notified when the load justifies another lane.
+    /// This is notified when the load justifies another lane.
     pub(crate) busy: Arc<Notify>,
-    /// Canceled when the tunnel drains or the agent shuts down. A UDP flow has no end to wait for.
+    /// This is canceled when the tunnel drains or the agent shuts down. It ends the UDP flows, which have no end to
+    /// wait for.
     pub(crate) end_flows: CancellationToken,
     pub(crate) shutdown: Arc<Shutdown>,
     pub(super) siblings: Siblings,
     rate: Arc<RateDetector>,
     /// The inspector's recordings, if nodes may query them.
     recordings: Option<Arc<Ring>>,
-    /// This tunnel's node makes the trace sampling decision.
+    /// Whether this tunnel's node makes the trace sampling decision.
     traced_by_nodes: bool,
 }
 
@@ -113,16 +114,17 @@ fn refuse_stream(mut respond: SendResponse<Bytes>) {
     respond.send_reset(Reason::REFUSED_STREAM);
 }
 
-/// Like [`spawn`], for a known service.
+/// Serves a stream whose service has been found, in a task tracked by `streams`.
 fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, streams: &Streams) {
     // Refuse rather than respond, since another agent may have capacity.
     if streams.tasks.len() >= MAX_ACTIVE_STREAMS {
         return refuse_stream(respond);
     }
+
     let traced_by_nodes = streams.traced_by_nodes;
     let end_flows = service.udp.then(|| streams.end_flows.clone());
     let shutdown = (!service.udp).then(|| streams.shutdown.clone());
-    // Boxed because a task's future is moved several times before it runs, and once after.
+    // The future is boxed because a task's future is moved several times before it runs, and once after.
     let serving = boxed(|| async move {
         let connect = request.method() == Method::CONNECT;
         let client_pool;
@@ -153,6 +155,7 @@ fn spawn_for(Incoming { request, respond }: Incoming, service: Arc<Service>, str
         };
         serve::http::serve(request, respond, &service, backend, traced_by_nodes).await;
     });
+
     debug_assert!(size_of_val(&*serving) <= MAX_FUTURE, "{} bytes", size_of_val(&*serving));
     streams.spawn(connect::timed(async move {
         match shutdown {
@@ -194,7 +197,7 @@ async fn serve_connect(
     serve::tcp::serve(request, respond, service, destination).await;
 }
 
-/// Serves a UDP flow while the listener has the address, which its scope lists as `name`.
+/// Serves a UDP flow for as long as the listener has `address`, which its scope lists as `name`.
 async fn serve_flow(
     request: Request<Receiver>,
     respond: SendResponse<Bytes>,

@@ -11,9 +11,10 @@ use crate::public_url::{Public, printable};
 use crate::registry::Entry;
 use crate::service::{IN_PROCESS, Service};
 
+/// The explanation for a missing URL if the node gives none.
 const NO_REASON: &str =
     "the node reports none; check its proxy.public_url, and that the name can be a subdomain";
-/// Maximum warnings of the nodes that are kept per listener.
+/// The maximum number of warnings from nodes that are kept per listener.
 pub(crate) const MAX_WARNINGS: usize = 16;
 
 /// Logs where clients reach the listener, or why they cannot.
@@ -51,6 +52,7 @@ pub(super) fn check_timeout(service: &Service, node_ms: u64) {
 pub(super) fn warning(entry: &Entry, code: &str, message: &str) {
     let endpoint = entry.service.endpoint.as_str();
     let message = printable(message);
+    // The closure always returns false, so that recording a warning wakes nobody who waits for the status.
     entry.status.send_if_modified(|status| {
         if entry.service.is_closed || status.warnings.len() >= MAX_WARNINGS || status.warnings.contains(&message) {
             return false;

@@ -26,32 +26,34 @@ const PORTS_CLOSE_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) struct SupervisorChannels {
     pub(crate) id: u64,
     pub(crate) notices: mpsc::Sender<(u64, Notice)>,
-    /// Receives the new state when a refused listener is registered after all, or one loses its hosts or port.
+    /// This channel gets the new state when a refused listener is registered after all, or one loses its hosts or port.
     pub(crate) grants: mpsc::Sender<Granted>,
     pub(crate) unhealthy: watch::Receiver<UnhealthyEndpoints>,
     pub(crate) renewal: Renewal,
 }
 
+/// The state of the loop on one tunnel's control stream.
 pub(super) struct Control<'a> {
     pub(super) line: &'a Line,
     pub(super) changes: Changes<'a>,
     pub(super) streams: &'a Streams,
     pub(super) sender: ControlSender,
     pub(super) receiver: ControlReceiver,
-    /// See [`register::read_ahead`].
+    /// The node's messages that [`register::read_ahead`] has queued while the agent was sending.
     pub(super) received: VecDeque<Message>,
     pub(super) registrations: Registrations,
-    /// The endpoints that the node takes for unhealthy.
+    /// The endpoints that have been reported to the node as unhealthy.
     pub(super) reported: UnhealthyEndpoints,
+    /// The notices of the tunnel's resumer, which are passed on to the supervisor.
     pub(super) resumer: mpsc::Receiver<Notice>,
     pub(super) supervisor: SupervisorChannels,
-    /// This is set from the announcement of a shutdown until that time.
+    /// When the node will have closed its ports. This is set from the announcement of its shutdown until then.
     pub(super) ports_close_at: Option<Instant>,
 }
 
 impl Control<'_> {
-    /// Runs until the tunnel reaches [`Role::Finishing`]. Called again, it reports to the supervisor from then on. The
-    /// session must be polled meanwhile.
+    /// Runs until the tunnel reaches [`Role::Finishing`]. If it is called again after that, it keeps reporting to the
+    /// supervisor. The session must be polled meanwhile.
     pub(super) async fn run(&mut self) -> Result<(), SessionError> {
         let line = self.line;
         let streams = self.streams;
@@ -77,7 +79,8 @@ impl Control<'_> {
                 renew = self.supervisor.renewal.next(), if role < Role::Finishing => vec![renew],
                 message = register::next_message(&mut self.receiver, &mut self.received) => self.on_message(message?).await,
                 Ok(()) = self.supervisor.unhealthy.changed(), if role < Role::Retired => {
-                    let before = std::mem::replace(&mut self.reported, self.supervisor.unhealthy.borrow_and_update().clone());
+                    let unhealthy = self.supervisor.unhealthy.borrow_and_update().clone();
+                    let before = std::mem::replace(&mut self.reported, unhealthy);
                     health_updates(&self.registrations.listeners, &before, &self.reported)
                 }
                 updates = self.registrations.updates(), if role < Role::Retired => {
@@ -97,16 +100,18 @@ impl Control<'_> {
         }
     }
 
+    /// Reacts to a change of the tunnel's link or role, and returns the messages for the node.
     async fn on_change(&mut self, change: Change) -> Vec<Message> {
         match change {
             Change::Suspended => self.notify(Notice::Suspended).await,
             Change::Recovered => self.notify(Notice::Recovered(self.registrations.public.clone())).await,
             Change::Role(Role::Leaving) if self.line.role() == Role::Leaving => vec![Message::Leaving],
             Change::Role(Role::Retired) => {
-                // Before GOAWAY, so that requests that the node routes in between are still served.
+                // The listeners are unregistered before GOAWAY, so that requests that the node routes in between are
+                // still served.
                 let all =
                     self.registrations.listeners.known().map(|entry| Message::Unlisten { id: entry.id });
-                // A failure, as in an outage, must not end the open streams.
+                // A failure to send, as in an outage, must not end the open streams.
                 if self.send(&all.collect::<Vec<_>>()).await.is_err() {
                     self.line.advance(Role::Finishing);
                 }
@@ -117,6 +122,7 @@ impl Control<'_> {
         }
     }
 
+    /// Handles a message from the node, and returns the messages to send back.
     async fn on_message(&mut self, message: Message) -> Vec<Message> {
         match message {
             Message::Drain { grace_ms } => {
@@ -136,7 +142,7 @@ impl Control<'_> {
         Vec::new()
     }
 
-    /// Handles the node's decision on a listener.
+    /// Handles the node's decision on a listener. Returns the listener's health report if it has been registered.
     fn on_response(&mut self, response: Message) -> Option<Message> {
         let registrations = &mut self.registrations;
         let is_withdrawal = registrations.is_withdrawal(&response);
@@ -145,28 +151,27 @@ impl Control<'_> {
             self.line.close(CloseReason::Refused);
             None
         });
-        if is_withdrawal || registered.as_ref().is_some_and(|(_, is_retry)| *is_retry) {
-            // Only for display, so it may be dropped.
-            let _ = self
-                .supervisor
-                .grants
-                .try_send((registrations.node_id.clone(), registrations.public.clone()));
+        if is_withdrawal || registered.as_ref().is_some_and(|registered| registered.is_retry) {
+            // The report is only for display, so it may be dropped.
+            let granted = (registrations.node_id.clone(), registrations.public.clone());
+            let _ = self.supervisor.grants.try_send(granted);
         }
+
         // The node ignored health reports while the listener was refused.
-        let (entry, _) = registered?;
+        let entry = registered?.entry;
         let healthy = Some(!self.reported.contains(entry.service.endpoint.as_str()));
         Some(Message::Health { inflight: 0, id: Some(entry.id), healthy })
     }
 
-    /// Returns no message for the node.
+    /// Sends a notice to the supervisor. Returns an empty list of messages for the node, for use in the arms of `run`.
     async fn notify(&mut self, notice: Notice) -> Vec<Message> {
-        // Fails only during shutdown.
+        // Sending fails only during shutdown.
         let _ = self.supervisor.notices.send((self.supervisor.id, notice)).await;
         Vec::new()
     }
 }
 
-/// The transitions that a tunnel makes without its supervisor.
+/// Waits for a change of role that a tunnel makes without its supervisor, and returns the new role.
 async fn next_role(line: &Line, streams: &Streams) -> Role {
     match line.role() {
         Role::Serving => {
@@ -190,12 +195,14 @@ fn health_updates(
     before: &UnhealthyEndpoints,
     now: &UnhealthyEndpoints,
 ) -> Vec<Message> {
-    let updates = listeners.known().filter_map(|entry| {
-        let id = entry.id;
+    let mut updates = Vec::new();
+    for entry in listeners.known() {
         let endpoint = entry.service.endpoint.as_str();
-        let healthy = !now.contains(endpoint);
-        let changed = healthy == before.contains(endpoint);
-        changed.then_some(Message::Health { inflight: 0, id: Some(id), healthy: Some(healthy) })
-    });
-    updates.collect()
+        let was_healthy = !before.contains(endpoint);
+        let is_healthy = !now.contains(endpoint);
+        if is_healthy != was_healthy {
+            updates.push(Message::Health { inflight: 0, id: Some(entry.id), healthy: Some(is_healthy) });
+        }
+    }
+    updates
 }

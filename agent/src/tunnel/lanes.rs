@@ -23,16 +23,18 @@ use super::resume::Verdict;
 use super::services::Services;
 use super::session::Tunnel;
 use crate::dial::cluster::Cluster;
+use crate::dial::search::Parking;
 use crate::dial::{Bundle, LaneKind};
 use crate::threads::{ThreadSlot, Threads};
 
-/// Attempts per lane. An attempt may reach a thread that already has a lane, or another node behind the load balancer.
+/// The maximum number of attempts per lane. An attempt may reach a thread that already has a lane, or another node
+/// behind the load balancer.
 const MAX_ATTEMPTS: usize = 4;
-/// The same for a bulk lane, for which streams are waiting.
+/// The maximum number of attempts for a bulk lane, for which streams are waiting.
 const MAX_BULK_ATTEMPTS: usize = 12;
-/// The first attempts, which park connections. Concurrent lanes compete for those.
+/// How many of the first attempts may park connections. Concurrent lanes compete for the permits to park.
 const SEARCHES: usize = 3;
-/// Backoff range after all attempts have failed.
+/// The range of the backoff after all attempts have failed.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
@@ -53,6 +55,7 @@ impl Lanes {
         SessionError::Closed
     }
 
+    /// Opens a lane whenever the agent is busy, up to one for each of the node's threads.
     async fn for_workers(&self, bundle: &Bundle) {
         let mut open = JoinSet::new();
         let mut backoff = Backoff::new(MIN_BACKOFF, MAX_BACKOFF);
@@ -60,15 +63,13 @@ impl Lanes {
             tokio::select! {
                 // The tunnel itself counts as a lane.
                 () = self.streams.busy.notified(), if open.len() + 1 < bundle.lanes && self.tunnel.role() < Role::Retired => {
-                    match self.while_serving(self.dial(bundle, LaneKind::Worker, MAX_ATTEMPTS)).await {
-                        Some(Some((lane, slot))) => {
-                            slot.spawn(&mut open, self.serve(lane));
-                            backoff.reset();
-                        }
-                        Some(None) => {
-                            self.while_serving(sleep(backoff.pause())).await;
-                        }
-                        None => {}
+                    let dial = self.dial(bundle, LaneKind::Worker, MAX_ATTEMPTS);
+                    let Some(dialed) = self.while_serving(dial).await else { continue };
+                    if let Some((lane, slot)) = dialed {
+                        slot.spawn(&mut open, self.serve(lane));
+                        backoff.reset();
+                    } else {
+                        self.while_serving(sleep(backoff.pause())).await;
                     }
                 }
                 Some(ended) = open.join_next() => debug!(?ended, "lane closed"),
@@ -79,31 +80,39 @@ impl Lanes {
         while open.join_next().await.is_some() {}
     }
 
-    /// The node repeats its request for as long as lanes are missing.
+    /// Keeps as many bulk lanes as the node wants. The node repeats its request for as long as lanes are missing.
     async fn for_transfers(&self, bundle: &Bundle, mut wanted: watch::Receiver<usize>) {
-        let lane = || async move {
-            let dial = self.dial(bundle, LaneKind::Bulk, MAX_BULK_ATTEMPTS);
-            match self.while_serving(dial).await.flatten() {
-                Some((lane, slot)) => {
-                    let mut task = JoinSet::new();
-                    slot.spawn(&mut task, self.serve(lane));
-                    task.join_next().await;
-                }
-                // It counts as a lane meanwhile, which limits the attempts.
-                None => drop(self.while_serving(sleep(MAX_BACKOFF)).await),
-            }
-        };
         let mut lanes = FuturesUnordered::new();
         while self.tunnel.role() < Role::Finishing {
             tokio::select! {
-                Ok(()) = wanted.changed() => lanes.extend((lanes.len()..MAX_BULK_LANES.min(*wanted.borrow())).map(|_| lane())),
+                Ok(()) = wanted.changed() => {
+                    let wanted = MAX_BULK_LANES.min(*wanted.borrow());
+                    while lanes.len() < wanted {
+                        lanes.push(self.run_bulk_lane(bundle));
+                    }
+                }
                 Some(()) = lanes.next() => {}
                 () = self.tunnel.until_role(Role::Finishing) => {}
             }
         }
-        lanes.count().await;
+        // Wait for the lanes to drain.
+        while lanes.next().await.is_some() {}
     }
 
+    /// Opens one bulk lane, and serves it until it ends.
+    async fn run_bulk_lane(&self, bundle: &Bundle) {
+        let dial = self.dial(bundle, LaneKind::Bulk, MAX_BULK_ATTEMPTS);
+        if let Some((lane, slot)) = self.while_serving(dial).await.flatten() {
+            let mut task = JoinSet::new();
+            slot.spawn(&mut task, self.serve(lane));
+            task.join_next().await;
+        } else {
+            // This future counts as a lane while it sleeps, which limits the attempts.
+            self.while_serving(sleep(MAX_BACKOFF)).await;
+        }
+    }
+
+    /// Opens a lane. Returns `None` if all attempts fail, or if a connection limit is in the way.
     async fn dial(&self, bundle: &Bundle, kind: LaneKind, attempts: usize) -> Option<(Tunnel, ThreadSlot)> {
         // A transfer's task stays on its thread, which is usually the first.
         let slot = if kind == LaneKind::Bulk { self.threads.first() } else { self.threads.next() };
@@ -112,6 +121,7 @@ impl Lanes {
             let permit = self.cluster.connections.for_lane()?;
             let settings = self.settings.clone();
             let streams = self.streams.clone();
+            let parking = if attempt < SEARCHES { Parking::Allowed } else { Parking::Off };
             let lane = Tunnel::lane(
                 self.cluster.clone(),
                 settings,
@@ -119,7 +129,7 @@ impl Lanes {
                 (bundle.clone(), self.tunnel.clone()),
                 kind,
                 permit,
-                attempt < SEARCHES,
+                parking,
             );
             match slot.run(lane).await {
                 Ok(Some(lane)) => return Some((lane, slot)),
@@ -138,7 +148,7 @@ impl Lanes {
         lane.serve_lane(self.services.clone(), self.tunnel.clone())
     }
 
-    /// Runs `work` unless the tunnel is finishing first.
+    /// Runs `work`. Returns `None` if the tunnel starts to finish first.
     async fn while_serving<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             done = work => Some(done),

@@ -10,7 +10,7 @@ const BATCH: u64 = 1_000;
 /// The rate is high if [`BATCH`] requests arrive within this time.
 const BUSY_WINDOW: Duration = Duration::from_secs(1);
 
-/// Measures the request rate in batches.
+/// A meter that measures the request rate in batches.
 #[derive(Debug)]
 pub(crate) struct RateDetector {
     started: AtomicU64,
@@ -25,7 +25,8 @@ impl RateDetector {
 
     /// Counts a request. Returns true if it completes a batch within [`BUSY_WINDOW`].
     pub(crate) fn count(&self, now: impl FnOnce() -> Instant) -> bool {
-        if !(self.started.fetch_add(1, Relaxed) + 1).is_multiple_of(BATCH) {
+        let started = self.started.fetch_add(1, Relaxed) + 1;
+        if !started.is_multiple_of(BATCH) {
             return false;
         }
         let now = now();

@@ -15,9 +15,11 @@ use tokio::time::timeout;
 use super::registrations::Registrations;
 use crate::error::AgentError;
 
-/// How long a node may take to respond to the next listener. Thousands of them take longer in all on a slow line.
+/// How long a node may take to respond to the next listener. The limit is per listener, because thousands of them take
+/// longer in all on a slow line.
 pub(crate) const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
-/// A node responds to each listener with up to two messages, and may add a few warnings.
+/// The maximum number of messages that [`read_ahead`] queues. A node responds to each listener with up to two messages,
+/// and may add a few warnings.
 const MAX_READ_AHEAD: usize = 5 * piko_tunnel::limits::MAX_LISTENERS;
 
 /// Registers every listener and waits for the node's responses.
@@ -41,7 +43,7 @@ pub(super) async fn listen(
         }
         timeout(LISTEN_TIMEOUT, sent.notified()).await.map_err(stalled)
     };
-    // Concurrently, for the reason given at `read_ahead`.
+    // Both run concurrently, because a node stops reading once its responses fill the stream's window.
     tokio::try_join!(send, receive).map(drop)
 }
 
@@ -52,7 +54,8 @@ async fn next_response(
 ) -> Result<(), AgentError> {
     let before = registrations.pending();
     while registrations.pending() == before {
-        registrations.on_message(receiver.recv().await?.ok_or(SessionError::Closed)?)?;
+        let message = receiver.recv().await?.ok_or(SessionError::Closed)?;
+        registrations.on_message(message)?;
     }
     Ok(())
 }
@@ -80,18 +83,18 @@ pub(super) async fn read_ahead(
     std::future::pending().await
 }
 
-/// The next message, starting with those that [`read_ahead`] has queued. It never completes after the end of the
-/// stream. Cancel safe.
+/// Returns the next message, starting with those that [`read_ahead`] has queued. It never completes after the end of
+/// the stream. Cancel safe.
 pub(super) async fn next_message(
     receiver: &mut ControlReceiver,
     queue: &mut VecDeque<Message>,
 ) -> Result<Message, SessionError> {
-    match queue.pop_front() {
+    if let Some(message) = queue.pop_front() {
+        return Ok(message);
+    }
+    match receiver.recv().await? {
         Some(message) => Ok(message),
-        None => match receiver.recv().await? {
-            Some(message) => Ok(message),
-            None => std::future::pending().await,
-        },
+        None => std::future::pending().await,
     }
 }
 

@@ -21,7 +21,7 @@ use crate::public_url::{Public, printable};
 use crate::registry::{Changes, Entry, Follower};
 use crate::service::{MAX_OVERLAP, Service};
 
-/// Minimum delay before a retry, since a node limits how often listeners change.
+/// The minimum delay before a refused listener is retried, since a node limits how often listeners change.
 pub const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// How long streams for a replaced listener may arrive after the node has confirmed its successor.
@@ -47,14 +47,22 @@ pub(crate) struct Registrations {
     backoff: Backoff,
     /// The code and message of the first refusal of a listener from the configuration.
     first_refusal: Option<(String, String)>,
-    /// See [`Message::Features`].
+    /// The host that the agent dialed without TLS, from which a node may derive a public URL. See
+    /// [`Message::Features`].
     pub(super) dialed_host: Option<String>,
-    /// The node names the listener whose policy a stream has passed, as all do since 0.4.0.
+    /// Whether the node names the listener whose policy a stream has passed, as all nodes do since 0.4.0.
     pub(super) are_streams_tagged: bool,
-    /// Those of the listener that the node responds to next.
+    /// The details of the listener that the node responds to next.
     details: Option<Box<ListenerDetails>>,
     /// Where each endpoint is reachable, or why it is not.
     pub(crate) public: BTreeMap<String, Public>,
+}
+
+/// A listener that the node has just registered.
+pub(crate) struct Registered {
+    pub(super) entry: Arc<Entry>,
+    /// Whether the node had refused the listener before.
+    pub(super) is_retry: bool,
 }
 
 impl Registrations {
@@ -84,7 +92,7 @@ impl Registrations {
         self.apply(Changes { removed: Vec::new(), added })
     }
 
-    /// The number of listeners that await the node's response.
+    /// Returns the number of listeners that await the node's response.
     pub(super) fn pending(&self) -> usize {
         self.pending.len()
     }
@@ -94,12 +102,13 @@ impl Registrations {
         matches!(message, Message::Refused { id, .. } if self.claiming.contains_key(id))
     }
 
-    /// The first refusal, if no listener got what it asked for.
+    /// Returns the first refusal, if no listener got what it asked for.
     pub(crate) fn all_refused(&self) -> Option<AgentError> {
         let (code, message) = self.first_refusal.clone()?;
         self.has_none_left().then_some(AgentError::Refused { code, message })
     }
 
+    /// Whether the node has refused every listener that it has decided on.
     fn has_none_left(&self) -> bool {
         self.public.values().all(|public| public.refused.is_some())
     }
@@ -113,7 +122,11 @@ impl Registrations {
             changes = self.listeners.changed() => self.apply(changes),
             () = sleep_until(self.retry_at.unwrap_or_else(Instant::now)), if self.retry_at.is_some() => {
                 self.retry_at = None;
-                std::mem::take(&mut self.refused).into_iter().flat_map(|entry| self.request(entry)).collect()
+                let mut messages = Vec::new();
+                for entry in std::mem::take(&mut self.refused) {
+                    messages.extend(self.request(entry));
+                }
+                messages
             }
             () = sleep_until(self.overlap_until.unwrap_or_else(Instant::now)), if self.overlap_until.is_some() => {
                 self.overlap_until = None;
@@ -123,6 +136,7 @@ impl Registrations {
         }
     }
 
+    /// Records changes to the agent's listeners, and returns the messages that mirror them on the node.
     fn apply(&mut self, Changes { removed, added }: Changes) -> Vec<Message> {
         let mut messages = Vec::with_capacity(removed.len() + added.len());
         let successors: HashSet<_> = added.iter().map(|entry| &entry.service.endpoint).collect();
@@ -142,17 +156,20 @@ impl Registrations {
                 messages.push(Message::Unlisten { id });
             }
         }
+
         for entry in added {
             // A node routes to a listener before its confirmation arrives.
             self.services.insert(entry.id, entry.service.clone());
             let previous = replaced.remove(&entry.service.endpoint);
             messages.extend(self.request(entry));
-            // Also if the node refuses the new listener, which may have been meant to restrict access.
+            // The predecessor is unregistered even if the node refuses the new listener, which may have been meant to
+            // restrict access.
             messages.extend(previous.map(|id| Message::Unlisten { id }));
         }
         messages
     }
 
+    /// Marks a listener as pending, and returns the messages that ask the node to register it.
     fn request(&mut self, entry: Arc<Entry>) -> Vec<Message> {
         let service = &entry.service;
         let message = Message::Listen {
@@ -171,9 +188,9 @@ impl Registrations {
         std::iter::once(message).chain(basic_auth).collect()
     }
 
-    /// Handles the node's response to a `listen`. Returns the listener if it is now registered, and whether the node
-    /// had refused it before.
-    pub(crate) fn on_message(&mut self, message: Message) -> Result<Option<(Arc<Entry>, bool)>, AgentError> {
+    /// Handles the node's response to a `listen`. Returns the listener if the message has registered it. An error means
+    /// that the tunnel is of no use to the agent.
+    pub(crate) fn on_message(&mut self, message: Message) -> Result<Option<Registered>, AgentError> {
         match message {
             Message::Details(details) => {
                 self.details = Some(details);
@@ -190,13 +207,8 @@ impl Registrations {
                     self.report(&entry, Public::default(), INVALID_POLICY, &message);
                     return Ok(None);
                 }
-                if !self.are_streams_tagged {
-                    self.services.confirm(entry.service.endpoint.as_str(), id);
-                }
-                if self.pending.is_empty() {
-                    self.overlap_until =
-                        self.overlap_until.map(|until| until.min(Instant::now() + LATE_STREAMS));
-                }
+                self.confirm(&entry);
+
                 let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
                 let public = Public {
                     no_url: details.no_url.as_deref().map(printable),
@@ -212,33 +224,10 @@ impl Registrations {
                 if port.is_some() || !hosts.is_empty() {
                     self.claiming.insert(id, entry.clone());
                 }
-                Ok(Some((entry, is_retry)))
+                Ok(Some(Registered { entry, is_retry }))
             }
             Message::Refused { id, code, message } => {
-                let needed = self.details.take().and_then(|details| details.needs_endpoint);
-                let Some(entry) = self.pending.remove(&id).or_else(|| self.claiming.remove(&id)) else {
-                    return Ok(None);
-                };
-                // A refusal costs no other listener its tunnel. A new tunnel without any is given up.
-                let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
-                let is_transient =
-                    matches!(code.as_str(), HOST_UNAVAILABLE | PORT_UNAVAILABLE | PLUGIN_FAILED);
-                if entry.required
-                    && !is_retry
-                    && !is_transient
-                    && self.pending.is_empty()
-                    && self.has_none_left()
-                {
-                    let message = with_endpoint(entry.service.endpoint.as_str(), &code, &message);
-                    return Err(AgentError::Refused { code, message });
-                }
-                let needed = needed.map(|(host, endpoint)| (printable(&host), printable(&endpoint)));
-                entry.status.send_modify(|status| status.needs_endpoint = needed);
-                self.report(&entry, Public::default(), &code, &message);
-                self.refused.push(entry);
-                if self.retry_at.is_none() {
-                    self.retry_at = Some(Instant::now() + MIN_RETRY_DELAY + self.backoff.pause());
-                }
+                self.on_refused(id, code, &message)?;
                 Ok(None)
             }
             Message::Warning { id, code, message } => {
@@ -251,6 +240,44 @@ impl Registrations {
         }
     }
 
+    /// Lets streams reach a listener that the node has accepted, and shortens the overlap with replaced listeners once
+    /// no other listener is pending.
+    fn confirm(&mut self, entry: &Entry) {
+        if !self.are_streams_tagged {
+            self.services.confirm(entry.service.endpoint.as_str(), entry.id);
+        }
+        if self.pending.is_empty() {
+            self.overlap_until = self.overlap_until.map(|until| until.min(Instant::now() + LATE_STREAMS));
+        }
+    }
+
+    /// Handles the refusal of a listener, or the withdrawal of its hosts or port, and schedules a retry.
+    fn on_refused(&mut self, id: u64, code: String, message: &str) -> Result<(), AgentError> {
+        let needed = self.details.take().and_then(|details| details.needs_endpoint);
+        let Some(entry) = self.pending.remove(&id).or_else(|| self.claiming.remove(&id)) else {
+            return Ok(());
+        };
+
+        // A refusal costs no other listener its tunnel. Only a new tunnel that has no listener left is given up.
+        let is_retry = self.public.contains_key(entry.service.endpoint.as_str());
+        let is_transient = matches!(code.as_str(), HOST_UNAVAILABLE | PORT_UNAVAILABLE | PLUGIN_FAILED);
+        if entry.required && !is_retry && !is_transient && self.pending.is_empty() && self.has_none_left() {
+            let message = with_endpoint(entry.service.endpoint.as_str(), &code, message);
+            return Err(AgentError::Refused { code, message });
+        }
+
+        let needed = needed.map(|(host, endpoint)| (printable(&host), printable(&endpoint)));
+        entry.status.send_modify(|status| status.needs_endpoint = needed);
+        self.report(&entry, Public::default(), &code, message);
+
+        self.refused.push(entry);
+        if self.retry_at.is_none() {
+            self.retry_at = Some(Instant::now() + MIN_RETRY_DELAY + self.backoff.pause());
+        }
+        Ok(())
+    }
+
+    /// Checks that the node enforces a listener's policy. A priority that the node has not confirmed is only logged.
     fn check_policy(&self, service: &Service, policy_enforced: bool, priority: u8) -> Result<(), String> {
         let node_id = &self.node_id;
         let endpoint = &service.endpoint;
@@ -272,6 +299,7 @@ impl Registrations {
         Ok(())
     }
 
+    /// Records and logs what the node has granted. If it has ignored the listener's hosts or port, that is a refusal.
     fn granted(&mut self, entry: &Entry, public: Public, port: Option<u16>) {
         let service = &entry.service;
         let node_id = &self.node_id;
@@ -284,6 +312,7 @@ impl Registrations {
                 format!("node {node_id} is too old to grant the {key} of {endpoint}; upgrade the node");
             return self.report(entry, public, code, &message);
         }
+
         if let Some(port) = port {
             service.granted_port.store(port, Relaxed);
         }
@@ -294,7 +323,7 @@ impl Registrations {
             info!(node.id = %node_id, %endpoint, hosts = public.hosts.join(", "), "hosts granted");
         }
         entry.status.send_modify(|status| {
-            // Once for all tunnels.
+            // The status is shared, so the URLs are logged once for all tunnels.
             if !service.is_closed && (status.first_response.is_none() || status.public != public) {
                 announce::urls(entry, &public);
             }
@@ -311,6 +340,7 @@ impl Registrations {
         if self.public.get(endpoint).and_then(|last| last.refused.as_ref()) != Some(&reason) {
             warn!(node.id = %self.node_id, endpoint, code, reason = reason.as_str(), "listener refused");
         }
+
         let refusal = || (code.to_owned(), reason.clone());
         // A failed plugin call is retried, so the listener stays pending for its caller.
         let is_decided = code != PLUGIN_FAILED;
@@ -328,7 +358,7 @@ impl Registrations {
     }
 }
 
-/// A node's reason for a refusal, with the listener's endpoint unless the node has named it.
+/// Returns a node's reason for a refusal, with the listener's endpoint unless the node has named it.
 fn with_endpoint(endpoint: &str, code: &str, message: &str) -> String {
     let reason = printable(message);
     let is_named = code == NOT_PERMITTED && reason.split([' ', ';']).any(|word| word == endpoint);

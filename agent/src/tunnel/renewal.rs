@@ -12,21 +12,23 @@ use tracing::{info, warn};
 
 use crate::dial::token::Source;
 
-/// Interval between reads of the token file. Polling also works for Kubernetes volumes, which swap symbolic links.
+/// The interval between reads of the token file. Polling also works for Kubernetes volumes, which swap symbolic links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Delay before a refused token is sent again. The node may not have had its key yet.
+/// The delay before a refused token is sent again. The node may not have had its key yet.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// The renewal state of one tunnel.
 pub(crate) struct Renewal {
-    /// `None` if the token cannot change.
+    /// The source of the token, or `None` if the token cannot change.
     source: Option<watch::Receiver<Source>>,
     next_poll: Instant,
+    /// The token that was last sent to the node.
     sent: Option<String>,
     /// Whether `sent` replaced an earlier token.
     changed: bool,
     /// Whether the refusal of `sent` has been logged.
     reported: bool,
+    /// When to send a refused token again.
     retry_at: Option<Instant>,
 }
 
@@ -62,19 +64,22 @@ impl Renewal {
         }
     }
 
-    /// Returns the token if the program has just replaced it. Listeners that it adds next may need the new one.
+    /// Returns the token if the program has just replaced it. Listeners that the program adds next may need the new
+    /// token.
     pub(super) fn pending(&mut self) -> Option<Message> {
         let changed = self.source.as_ref()?.has_changed().ok()?;
-        changed.then(|| self.poll())?
+        if changed { self.poll() } else { None }
     }
 
+    /// Reads the token, and returns its message if it is new or due for a retry.
     fn poll(&mut self) -> Option<Message> {
         let now = Instant::now();
         self.next_poll = now + POLL_INTERVAL;
         let source = self.source.as_mut()?.borrow_and_update().clone();
         let token = source.renewal()?;
         if self.sent.as_ref() != Some(&token) {
-            self.changed = self.sent.replace(token.clone()).is_some();
+            self.changed = self.sent.is_some();
+            self.sent = Some(token.clone());
             self.reported = false;
         } else if self.retry_at.is_none_or(|at| at > now) {
             return None;
@@ -91,7 +96,8 @@ impl Renewal {
 
     pub(super) fn refused(&mut self, code: &str, reason: &str) {
         self.retry_at = Some(Instant::now() + RETRY_DELAY);
-        if !std::mem::replace(&mut self.reported, true) {
+        if !self.reported {
+            self.reported = true;
             warn!(code, reason, "the node refused the new token; the tunnel keeps the previous one");
         }
     }

@@ -27,20 +27,21 @@ use crate::dial::connections::Session;
 use crate::dial::network::probe;
 use crate::error::{AgentError, DialError};
 
-/// An attempt has as long as a new tunnel's. After each of these many seconds beyond its round trips, a second attempt
-/// starts beside it, in case it has lost its first packets.
+/// The delays of successive hedges, in seconds. An attempt has as long as a new tunnel's. Each time it has taken one of
+/// these delays beyond its round trips, a second attempt starts beside it, in case it has lost its first packets.
 const HEDGE_DELAYS: [u64; 3] = [2, 4, 2];
-/// The delay instead after a change of the network.
+/// The delay of a hedge after a change of the network, in place of [`HEDGE_DELAYS`].
 const HEDGE_AFTER_CHANGE: Duration = Duration::from_millis(500);
 /// If `connect.max_connections` allows no second attempt, the first is replaced after this long, while the node still waits.
 const REPLACE_AFTER: Duration = Duration::from_secs(6);
-/// DNS, TCP, a proxy, TLS and the upgrade, for both transports.
+/// The round trips of one attempt: DNS, TCP, a proxy, TLS and the upgrade, for both transports.
 const ROUND_TRIPS: u32 = 10;
-/// Limits the handshakes if a load balancer closes every connection at once.
+/// The pause after a resumption, which limits the handshakes if a load balancer closes every connection at once.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
 /// PINGs are twice as frequent for this long after a client's last bytes, since somebody would notice a pause.
 const INTERACTIVE: Duration = Duration::from_secs(30);
 
+/// The state of the task that resumes one tunnel or lane.
 pub(super) struct Resumer {
     pub(super) cluster: Arc<Cluster>,
     pub(super) ticket: Ticket,
@@ -56,6 +57,7 @@ impl Resumer {
         AbortOnDropHandle::new(tokio::spawn(self.run(settings.ping_interval / PINGS_WITH_STREAMS)))
     }
 
+    /// Resumes the session each time its link goes down, and closes it once that fails.
     async fn run(self, ping_interval: Duration) {
         let mut attempt = 0;
         let node_id = &self.ticket.owner;
@@ -67,9 +69,10 @@ impl Resumer {
             let outcome = tokio::select! {
                 biased;
                 () = self.session.line.until(|line| !line.link().is_down()) => continue,
-                // Boxed to keep an idle tunnel small.
+                // The future is boxed to keep an idle tunnel small.
                 outcome = Box::pin(self.resume(&mut attempt, ping_interval + RESUME_TIMEOUT)) => outcome,
             };
+
             match (&outcome, &self.session.tunnel) {
                 (Ok(()), None) => {
                     info!(node.id = node_id, "tunnel resumed");
@@ -103,8 +106,12 @@ impl Resumer {
                         read_at = Instant::now();
                     }
                 }
-                // The supervisor probes the tunnels.
-                _ = changes.changed(), if self.session.tunnel.is_some() => if self.session.line.link().is_up() { probe(&self.session.line) },
+                // Only lanes are probed here, since the supervisor probes the tunnels.
+                _ = changes.changed(), if self.session.tunnel.is_some() => {
+                    if self.session.line.link().is_up() {
+                        probe(&self.session.line);
+                    }
+                }
             }
         }
     }
@@ -116,8 +123,9 @@ impl Resumer {
         if !self.session.delivery.is_pending() {
             self.after_tunnel().await;
         }
+
         let mut refused_since = None;
-        let mut reached = Some(Notice::Reached(Resumption::Refused));
+        let mut has_reported_refusal = false;
         let mut is_owner_missing = false;
         let mut replace_at = Some(Instant::now() + REPLACE_AFTER);
         loop {
@@ -135,47 +143,69 @@ impl Resumer {
                 }
             };
             debug!(node.id = self.ticket.owner, %error, "failed to resume");
+
             let verdict = Verdict::of(&error);
-            let Session { line, tunnel, .. } = &*self.session;
-            let is_refused = match verdict {
-                Verdict::Gone => return Err(error),
-                Verdict::Refused => true,
-                // A firewall may refuse on the agent's side, while the node sees only silence and waits much longer.
-                Verdict::NotListening => self.handle.was_closed() || self.addr.ip().is_loopback(),
-                Verdict::Limited => self.handle.was_closed(),
-                Verdict::Superseded | Verdict::Unknown => false,
-            };
-            let is_late =
-                is_refused && refused_since.get_or_insert_with(Instant::now).elapsed() > node_timeout;
-            let is_orphan = is_refused
-                && tunnel.as_ref().is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
             is_owner_missing = reports_missing_owner(&error);
-            // The owner has almost certainly exited, and no stream is left that would justify a retry.
-            let is_futile = is_owner_missing && self.was_closed_while_idle();
-            // Only the owner knows that a silent connection will not recover.
-            if is_orphan || is_futile || is_late && line.is_disconnected() {
+            if self.should_give_up(verdict, is_owner_missing, &mut refused_since, node_timeout) {
                 return Err(error);
             }
+
             match verdict {
                 Verdict::Superseded => *attempt += 1,
-                Verdict::Refused => drop(reached.take().map(|notice| self.notices.try_send(notice))),
+                Verdict::Refused if !has_reported_refusal => {
+                    has_reported_refusal = true;
+                    let _ = self.notices.try_send(Notice::Reached(Resumption::Refused));
+                }
                 Verdict::Limited => {
                     // The silent connection may be what fills the limit.
                     self.handle.release();
-                    if line.has_unproven_resumption() {
+                    if self.session.line.has_unproven_resumption() {
                         // The next free connection goes to a new tunnel, since this session may break it again.
                         let _ = timeout(node_timeout, changes.changed()).await;
                     }
                 }
                 _ => {}
             }
-            if !self.after_tunnel().await {
+
+            let has_tunnel_recovered = self.after_tunnel().await;
+            if !has_tunnel_recovered {
                 tokio::select! {
                     () = self.cluster.retries.wait() => {}
                     _ = changes.changed() => {}
                 }
             }
         }
+    }
+
+    /// Decides whether the session is gone after a failed attempt. Records the time of the first refusal in
+    /// `refused_since`.
+    fn should_give_up(
+        &self,
+        verdict: Verdict,
+        is_owner_missing: bool,
+        refused_since: &mut Option<Instant>,
+        node_timeout: Duration,
+    ) -> bool {
+        let Session { line, tunnel, .. } = &*self.session;
+        let is_refused = match verdict {
+            Verdict::Gone => return true,
+            Verdict::Refused => true,
+            // A firewall may refuse on the agent's side, while the node sees only silence and waits much longer.
+            Verdict::NotListening => self.handle.was_closed() || self.addr.ip().is_loopback(),
+            Verdict::Limited => self.handle.was_closed(),
+            Verdict::Superseded | Verdict::Unknown => false,
+        };
+        if is_refused && refused_since.is_none() {
+            *refused_since = Some(Instant::now());
+        }
+
+        let is_late = is_refused && refused_since.is_some_and(|since| since.elapsed() > node_timeout);
+        let is_orphan = is_refused
+            && tunnel.as_ref().is_some_and(|tunnel| tunnel.link() == Link::Closed(CloseReason::Gone));
+        // The owner has almost certainly exited, and no stream is left that would justify a retry.
+        let is_futile = is_owner_missing && self.was_closed_while_idle();
+        // Only the owner knows that a silent connection will not recover.
+        is_orphan || is_futile || (is_late && line.is_disconnected())
     }
 
     /// Whether the peer has closed a connection on which no stream depends. A node keeps such a tunnel only briefly.
@@ -202,7 +232,8 @@ impl Resumer {
         }
     }
 
-    /// Holds a lane back while its tunnel is down too, whose attempts serve both. Returns whether that is back now.
+    /// Holds a lane back while its tunnel is down too, since the tunnel's attempts serve both. Returns whether it has
+    /// waited and the tunnel has come back.
     async fn after_tunnel(&self) -> bool {
         let Some(tunnel) = self.session.tunnel.as_ref().filter(|tunnel| tunnel.link().is_down()) else {
             return false;
@@ -214,11 +245,13 @@ impl Resumer {
     /// Makes an attempt, and while that is overdue, others beside it. Without `may_hedge`, only a change of the network
     /// makes it overdue.
     async fn hedged(&self, attempt: u64, may_hedge: bool) -> Result<(), AgentError> {
-        // A silent connection has the session's permit.
-        let spare = self.handle.is_connected().then(|| self.cluster.connections.spare()).flatten();
+        // A silent connection holds the session's permit, so the attempt needs a spare one, or else that connection
+        // must go.
+        let spare = if self.handle.is_connected() { self.cluster.connections.spare() } else { None };
         if spare.is_none() {
             self.handle.release();
         }
+
         let hedges = async {
             let mut delays = HEDGE_DELAYS.into_iter().cycle().map(Duration::from_secs);
             let mut overdue = || {
@@ -235,7 +268,7 @@ impl Resumer {
                 };
                 tokio::select! {
                     result = self.attempt(attempt) => match result {
-                        // It may only have found the first attempt in its way.
+                        // The hedge may have failed only because the first attempt was in its way.
                         Err(error) if matches!(Verdict::of(&error), Verdict::Limited | Verdict::NotListening | Verdict::Unknown) => next.await,
                         result => return result,
                     },
@@ -250,6 +283,8 @@ impl Resumer {
         }
     }
 
+    /// Waits until an attempt that starts now is overdue: `delay` after its round trips, or sooner if the network
+    /// changes. Without a `delay`, only a change of the network ends the wait.
     async fn overdue(&self, delay: Option<Duration>) {
         let handshake = ROUND_TRIPS * self.session.line.min_rtt();
         let mut changes = self.cluster.path_changes.subscribe();
@@ -259,20 +294,27 @@ impl Resumer {
         }
     }
 
+    /// Makes one attempt, and moves the session to the new connection if the node accepts it.
     async fn attempt(&self, attempt: u64) -> Result<(), AgentError> {
         let request = ResumeRequest::new(self.ticket.clone(), attempt, self.handle.received());
-        // The greeting may share a packet with bytes that the path blocks.
+        // The 101 is reported without waiting for the greeting, which may share a packet with bytes that the path
+        // blocks.
         let reached = || drop(self.notices.try_send(Notice::Reached(Resumption::Accepted)));
         let (connection, greeting) =
             self.cluster.dial_resumable(&Purpose::Resume(self.addr), request.headers(), reached).await?;
         let Some(Greeting::Resumed { received, replace, may_serve }) = greeting else {
             return Err(SessionError::Closed.into());
         };
-        match &self.session.tunnel {
-            Some(_) if replace => self.session.line.advance(Role::Finishing),
-            None if replace => drop(self.notices.send(Notice::Moved { may_serve }).await),
-            _ => {}
+
+        if replace {
+            if self.session.tunnel.is_some() {
+                // A lane only finishes its streams, whereas the supervisor decides about a tunnel.
+                self.session.line.advance(Role::Finishing);
+            } else {
+                let _ = self.notices.send(Notice::Moved { may_serve }).await;
+            }
         }
+
         let resumed = self.handle.resume(connection.io, Offsets::new(attempt, received, request.received));
         resumed.map(drop).map_err(|_| SessionError::Closed.into())
     }
@@ -288,6 +330,7 @@ fn reports_missing_owner(error: &AgentError) -> bool {
 /// What a failed attempt says about the session.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Verdict {
+    /// The owner no longer has the session.
     Gone,
     /// An attempt with this number has won, but its response was lost.
     Superseded,
@@ -297,6 +340,7 @@ pub(crate) enum Verdict {
     Limited,
     /// The port is closed, or a load balancer finds it so.
     NotListening,
+    /// The failure says nothing about the session.
     Unknown,
 }
 
@@ -307,7 +351,7 @@ impl Verdict {
             _ if error.code() == UNKNOWN_TUNNEL => Verdict::Gone,
             _ if error.code() == RESUME_REFUSED => Verdict::Superseded,
             _ if error.code().starts_with("too_many_connections") => Verdict::Limited,
-            // A node that is starting or draining.
+            // The node is starting or draining.
             DialError::Refused { by_node: true, status: StatusCode::SERVICE_UNAVAILABLE, .. } => {
                 Verdict::Unknown
             }

@@ -9,23 +9,27 @@ use tokio::time::Instant;
 
 use crate::service::Service;
 
-/// Services by endpoint, shared by a tunnel and its lanes. A stream reaches only a service whose policy the tunnel's
-/// node has enforced on it. During a reload, that may be a replaced one.
+/// The services by endpoint, shared by a tunnel and its lanes. A stream reaches only a service whose policy the
+/// tunnel's node has enforced on it. During a reload, that may be a replaced one.
 #[derive(Clone, Default)]
 pub(crate) struct Services(Arc<RwLock<HashMap<String, Vec<Version>>>>);
 
-/// One listener of an endpoint. The newest is last.
+/// One listener of an endpoint. In an endpoint's list, the newest is last.
 struct Version {
     id: u64,
     service: Arc<Service>,
-    /// A node that tags no streams has confirmed that it enforces the policy.
+    /// Whether a node that tags no streams has confirmed that it enforces the policy.
     is_confirmed: bool,
 }
 
 impl Services {
-    /// `tag` returns the ID of the listener whose policy the stream has passed. It is `None` if that listener has no
-    /// policy, or if the node is of release 0.3.0. `silence_end` is that of the stream's connection: an outage does not
-    /// extend the life of a replaced listener, although the node still routes by it.
+    /// Returns the service that a stream for `endpoint` may reach.
+    ///
+    /// `tag` returns the ID of the listener whose policy the stream has passed. It returns `None` if that listener has
+    /// no policy, or if the node is of release 0.3.0.
+    ///
+    /// `silence_end` returns when the last silence on the stream's connection ended. An outage does not extend the life
+    /// of a replaced listener, although the node still routes by it.
     pub(crate) fn get(
         &self,
         endpoint: &str,
@@ -42,6 +46,7 @@ impl Services {
         if newest.service.policy.is_none() {
             return Some(newest.service.current());
         }
+
         let mut live = versions.iter().rev().filter(is_live);
         let found = match tag() {
             Some(id) => {
@@ -63,6 +68,7 @@ impl Services {
         versions.push(Version { id, service, is_confirmed: false });
     }
 
+    /// Records that a node that tags no streams enforces this listener's policy.
     pub(crate) fn confirm(&self, endpoint: &str, id: u64) {
         let mut all = self.0.write();
         if let Some(version) = all.get_mut(endpoint).into_iter().flatten().find(|version| version.id == id) {

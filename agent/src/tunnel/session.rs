@@ -31,12 +31,13 @@ use super::resume::Resumer;
 use super::services::Services;
 use crate::dial::cluster::Cluster;
 use crate::dial::connections::{Permit, Session};
+use crate::dial::search::Parking;
 use crate::dial::{Bundle, LaneKind, NodeConnection, Purpose};
 use crate::error::AgentError;
 use crate::registry::{Follower, Registry};
 use crate::serve::health::UnhealthyEndpoints;
 
-/// Capacity of the channel for a resumer's notices.
+/// The capacity of the channel for a resumer's notices.
 const MAX_NOTICES: usize = 8;
 
 /// How long a dial waits for a permit before the supervisor decides whether to free one.
@@ -45,8 +46,10 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Where a new tunnel may go. See [`Cluster::search`].
 #[derive(Default)]
 pub(crate) struct Placement {
+    /// The nodes that the tunnel must not go to.
     pub(crate) known: Vec<NodeId>,
-    pub(crate) parks: bool,
+    pub(crate) parking: Parking,
+    /// The working tunnels. The search ends early if one of them goes down.
     pub(crate) tunnels: Vec<Arc<Line>>,
 }
 
@@ -64,7 +67,7 @@ pub(crate) struct Tunnel {
     pub(crate) node_id: NodeId,
     /// The address of the node, or of the load balancer or proxy in front of it.
     pub(crate) addr: SocketAddr,
-    /// Needed to open lanes. `None` if the node does not support them.
+    /// The bundle that lanes join, or `None` if the node does not support lanes.
     pub(crate) bundle: Option<Bundle>,
     /// The size of the cluster, if the node reports it.
     pub(crate) nodes: Option<usize>,
@@ -73,10 +76,10 @@ pub(crate) struct Tunnel {
     receiver: ControlReceiver,
     pub(crate) streams: Streams,
     pub(crate) registrations: Registrations,
-    /// `None` if an end does not support resumption.
+    /// The task that resumes the tunnel, or `None` if one of the ends does not support resumption.
     resumer: Option<AbortOnDropHandle<()>>,
     resumer_notices: mpsc::Receiver<Notice>,
-    /// Last, so that its permit outlives the connection.
+    /// The entry among the agent's connections. It is declared last, so that its permit outlives the connection.
     entry: Arc<Session>,
 }
 
@@ -87,7 +90,7 @@ impl Tunnel {
         settings: Settings,
         mut listeners: Follower,
         streams: Streams,
-        Placement { known, parks, tunnels }: Placement,
+        Placement { known, parking, tunnels }: Placement,
     ) -> Result<DialResult, AgentError> {
         let Ok(permit) = timeout(PERMIT_TIMEOUT, cluster.connections.acquire()).await else {
             return Ok(DialResult::AtLimit);
@@ -95,22 +98,26 @@ impl Tunnel {
         // Listeners added during the dial are registered later, since they may need a newer token than the handshake's.
         listeners.update();
         let purpose = Purpose::Tunnel { known };
-        let Some(dialed) = cluster.search(&purpose, parks, &tunnels).await? else {
+        let Some((connection, greeting)) = cluster.search(&purpose, parking, &tunnels).await? else {
             return Ok(DialResult::Known);
         };
         // Older nodes ignore the list of known nodes.
-        if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&dialed.0.node_id)) {
+        if matches!(&purpose, Purpose::Tunnel { known } if known.contains(&connection.node_id)) {
             return Ok(DialResult::Known);
         }
-        let streams = streams.of_tunnel(dialed.0.traces);
-        let round_trip = dialed.0.round_trip;
-        let mut tunnel = Tunnel::begin(&cluster, dialed, &settings, streams, listeners, None, permit).await?;
+
+        let streams = streams.of_tunnel(connection.traces);
+        let round_trip = connection.round_trip;
+        let mut tunnel =
+            Tunnel::begin(&cluster, (connection, greeting), &settings, streams, listeners, None, permit)
+                .await?;
         tunnel.registrations.dialed_host = cluster.plain_host();
         tunnel.register(round_trip).await?;
         Ok(DialResult::Tunnel(Box::new(tunnel)))
     }
 
-    /// Opens an extra lane of a bundle. A lane registers no listeners. Returns `None` at the wrong node or worker.
+    /// Opens an extra lane of a bundle. A lane registers no listeners. Returns `None` if it reaches the wrong node or
+    /// worker.
     pub(crate) async fn lane(
         cluster: Arc<Cluster>,
         settings: Settings,
@@ -118,10 +125,10 @@ impl Tunnel {
         (bundle, tunnel): (Bundle, Arc<Line>),
         kind: LaneKind,
         permit: Permit,
-        parks: bool,
+        parking: Parking,
     ) -> Result<Option<Tunnel>, AgentError> {
         let Some(dialed) =
-            cluster.search(&Purpose::Lane(bundle, kind), parks, std::slice::from_ref(&tunnel)).await?
+            cluster.search(&Purpose::Lane(bundle, kind), parking, std::slice::from_ref(&tunnel)).await?
         else {
             return Ok(None);
         };
@@ -131,7 +138,7 @@ impl Tunnel {
             .map(Some)
     }
 
-    /// Performs the HTTP/2 handshake. A lane has the line of its `tunnel`.
+    /// Performs the HTTP/2 handshake. For a lane, `tunnel` is the line of its tunnel.
     async fn begin(
         cluster: &Arc<Cluster>,
         (connection, greeting): (NodeConnection, Option<Greeting>),
@@ -149,6 +156,7 @@ impl Tunnel {
             }
             _ => (io, None),
         };
+
         let (mut session, control) = AgentSession::handshake(io, settings).await?;
         session.join(&streams.siblings);
         let entry = cluster.connections.add(Session {
@@ -158,13 +166,17 @@ impl Tunnel {
             delivery: session.delivery(),
             _permit: permit,
         });
+
         let (notices, resumer_notices) = mpsc::channel(MAX_NOTICES);
-        let resumer = resumption.map(|(ticket, handle)| {
+        let mut resumer = None;
+        if let Some((ticket, handle)) = resumption {
             session.resumable(&handle, settings);
-            Resumer { cluster: cluster.clone(), session: entry.clone(), ticket, handle, addr, notices }
-                .spawn(settings)
-        });
+            let task =
+                Resumer { cluster: cluster.clone(), session: entry.clone(), ticket, handle, addr, notices };
+            resumer = Some(task.spawn(settings));
+        }
         let (sender, receiver) = control.split();
+
         let mut registrations = Registrations::new(node_id.clone(), listeners);
         registrations.are_streams_tagged = node_version
             .is_some_and(|version| !["0.1.", "0.2.", "0.3."].iter().any(|old| version.starts_with(old)));
@@ -188,7 +200,7 @@ impl Tunnel {
         self.resumer.is_some()
     }
 
-    /// A handle to the tunnel's PING round-trip time.
+    /// Returns a handle to the tunnel's PING round-trip time.
     pub(crate) fn round_trip(&self) -> RoundTrip {
         self.session.round_trip()
     }
@@ -197,6 +209,7 @@ impl Tunnel {
         self.entry.line.clone()
     }
 
+    /// Registers the listeners of a new tunnel. `round_trip` is that of its handshake.
     async fn register(&mut self, round_trip: Duration) -> Result<(), AgentError> {
         let Tunnel { session, sender, receiver, streams, registrations, .. } = self;
         let services = &registrations.services.clone();
@@ -205,18 +218,20 @@ impl Tunnel {
         let has_policy = registrations.listeners.known().any(|entry| entry.service.policy.is_some());
         let mut held = Vec::new();
         let line = session.line().clone();
-        // No replacement is dialed meanwhile, so this cannot wait long to be resumed.
+        // No replacement is dialed during registration, so a suspended tunnel gets only a short time to be resumed.
         let lost = stays_suspended(&line, RESUME_HEAD_START + 5 * round_trip);
         tokio::select! {
             () = lost => return Err(SessionError::Closed.into()),
             done = register::listen(registrations, (sender, receiver)) => done?,
             ended = async {
-                match has_policy {
-                    true => register::hold_streams(session, &mut held).await,
-                    false => accept_all(session, services, streams).await,
+                if has_policy {
+                    register::hold_streams(session, &mut held).await
+                } else {
+                    accept_all(session, services, streams).await
                 }
             } => return Err(ended.into()),
         }
+
         for incoming in held {
             spawn(incoming, services, streams);
         }
@@ -249,6 +264,8 @@ impl Tunnel {
             ended = accept_all(&mut session, &services, &streams) => return ended,
             served = control.run() => if let Err(error) = served { return error },
         }
+
+        // The tunnel is finishing. The control loop keeps running, to report to the supervisor.
         control.sender.finish();
         let report = async {
             let ended = control.run().await;
@@ -292,7 +309,8 @@ async fn finish(
     let linger =
         if is_resumable && session.delivery().is_pending() { RESUME_TIMEOUT } else { Duration::ZERO };
     let unused = async {
-        if is_resumable { &streams.tasks } else { &streams.open }.wait().await;
+        let tracker = if is_resumable { &streams.tasks } else { &streams.open };
+        tracker.wait().await;
         stays_suspended(&line, linger).await;
     };
     tokio::select! {
@@ -353,7 +371,7 @@ mod tests {
         const LISTENERS: u64 = 20_000;
         let settings = Settings::from(&piko_tunnel::TunnelConfig::default());
         let (agent, node) = tokio::io::duplex(1 << 20);
-        // More than one configuration may have.
+        // These are more listeners than one configuration may have.
         let resolved = (0..LISTENERS).flat_map(|i| {
             let listeners = vec![ListenerConfig::new(format!("e{i}"), "1", Protocol::Tcp)];
             AgentConfig { listeners, ..AgentConfig::default() }.resolve_all().unwrap()

@@ -9,7 +9,7 @@ use http::{HeaderValue, StatusCode};
 use piko_tunnel::io::{BoxIo, rewind};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 
-/// Maximum total size of the response heads of one handshake, in bytes.
+/// The maximum total size of the response heads of one handshake, in bytes.
 const MAX_HEADS: u64 = 64 << 10;
 
 /// Opens a tunnel to `host` (without brackets) on a connection to an HTTP proxy.
@@ -52,7 +52,8 @@ async fn read_status(reader: &mut (impl AsyncBufRead + Unpin)) -> Result<StatusC
         line = read_line(reader).await?;
     }
     let mut parts = line.split(u8::is_ascii_whitespace).filter(|part| !part.is_empty());
-    let status = parts.next().filter(|version| version.starts_with(b"HTTP/1.")).and(parts.next());
+    let is_http = parts.next().is_some_and(|version| version.starts_with(b"HTTP/1."));
+    let status = if is_http { parts.next() } else { None };
     status.and_then(|status| StatusCode::from_bytes(status).ok()).ok_or_else(|| {
         Error::new(
             ErrorKind::InvalidData,

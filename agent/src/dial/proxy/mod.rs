@@ -1,4 +1,6 @@
 //! Forward proxies between the agent and a node: HTTP CONNECT, the same over TLS, and SOCKS5.
+//!
+//! Start with [`Proxy::connect`], which reaches the proxy and then runs the handshake in `http.rs` or `socks.rs`.
 
 mod http;
 mod socks;
@@ -19,7 +21,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::error::DialError;
 
-/// Maximum addresses of one name to try, in turn, through a SOCKS5 proxy.
+/// The maximum number of addresses of one name to try, in turn, through a SOCKS5 proxy.
 const MAX_SOCKS_TARGETS: usize = 8;
 
 /// A forward proxy.
@@ -55,7 +57,7 @@ impl From<ProxyError> for DialError {
     }
 }
 
-/// Omits the credentials.
+/// The output omits the credentials.
 impl std::fmt::Debug for Proxy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Proxy").field(&self.address).finish()
@@ -63,23 +65,24 @@ impl std::fmt::Debug for Proxy {
 }
 
 impl Proxy {
-    /// `address`: `http://host:port`, without user and password.
+    /// Creates an HTTP proxy. `address` is `http://host:port`, without user and password.
     pub(crate) fn http(address: Uri, authorization: Option<HeaderValue>) -> Proxy {
         Proxy { address, kind: Kind::Http { authorization, tls: None } }
     }
 
-    /// `address`: `https://host:port`. The proxy's certificate must be valid for that host.
+    /// Creates an HTTP proxy that is reached over TLS. `address` is `https://host:port`. The proxy's certificate must
+    /// be valid for that host.
     pub(crate) fn https(address: Uri, authorization: Option<HeaderValue>, tls: LiveClientTls) -> Proxy {
         Proxy { address, kind: Kind::Http { authorization, tls: Some(Arc::new(tls)) } }
     }
 
-    /// The proxy's address without credentials, for logs.
+    /// Returns the proxy's address without credentials, for logs.
     pub(crate) fn name(&self) -> String {
         self.address.to_string()
     }
 
-    /// `address`: `socks5://host:port`, or `socks5h://…` to let the proxy resolve names, as in curl. `user`: username
-    /// and password (RFC 1929).
+    /// Creates a SOCKS5 proxy. `address` is `socks5://host:port`, or `socks5h://…` to let the proxy resolve names, as
+    /// in curl. `user` is the username and password (RFC 1929).
     pub(crate) fn socks5(address: Uri, user: Option<(String, String)>) -> Proxy {
         let remote_dns = address.scheme_str() == Some("socks5h");
         Proxy { address, kind: Kind::Socks { user, remote_dns } }
@@ -120,7 +123,7 @@ impl Proxy {
         Err(failed(error))
     }
 
-    /// The proxy's host, without brackets, and its port.
+    /// Returns the proxy's host, without brackets, and its port.
     pub(crate) fn host_and_port(&self) -> (&str, u16) {
         let default_port = match &self.kind {
             Kind::Http { tls: None, .. } => 80,

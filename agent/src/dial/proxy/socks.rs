@@ -25,8 +25,9 @@ pub(super) async fn authenticate(io: &mut BoxIo, credentials: Option<&(String, S
         }
         _ => return Err(not_socks()),
     };
-    send(io, &[vec![PASSWORD_VERSION], prefixed("user", user)?, prefixed("password", password)?].concat())
-        .await?;
+
+    let login = [vec![PASSWORD_VERSION], prefixed("user", user)?, prefixed("password", password)?].concat();
+    send(io, &login).await?;
     // Like curl, ignore the version: some proxies reply with 5.
     match receive(io).await? {
         [_, 0] => Ok(()),

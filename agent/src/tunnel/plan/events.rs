@@ -73,7 +73,8 @@ impl Plan {
             self.limited_since = None;
             return false;
         }
-        let is_due = now >= *self.limited_since.get_or_insert(now) + EVICT_AFTER;
+        let since = *self.limited_since.get_or_insert(now);
+        let is_due = now >= since + EVICT_AFTER;
         if is_due {
             self.limited_since = Some(now);
         }
@@ -166,7 +167,7 @@ impl Plan {
         self.restart_search(now);
     }
 
-    /// The tunnel with this ID, unless it is closing.
+    /// Returns the tunnel with this ID, unless it is closing.
     fn tunnel(&mut self, id: u64) -> Option<&mut PlannedTunnel> {
         self.tunnels.iter_mut().find(|tunnel| tunnel.id == id && tunnel.state != State::Closing)
     }

@@ -8,6 +8,9 @@
 //!            ├─ one was suspended and is replaced ─► Retire
 //!            └─ otherwise ─► Wait
 //! ```
+//! Start with [`Plan::next`]. `events.rs` has the inputs, which change the state of each tunnel (`tunnel.rs`) and the
+//! record of recent failures (`search.rs`). `schedule.rs` derives the time of the next dial from those.
+//!
 //! Make before break: a draining tunnel is closed once another is open. The last one stays until its node closes it,
 //! unless `connect.max_connections` leaves no room for another.
 
@@ -28,16 +31,16 @@ pub(crate) use search::{MAX_ATTEMPTS, RECONNECT_BACKOFF, RESUME_HEAD_START};
 pub(crate) use tunnel::Resumption;
 use tunnel::{PlannedTunnel, State};
 
-/// Time for which a node that drained a tunnel is used only as a last resort.
+/// The time for which a node that drained a tunnel is used only as a last resort.
 const AVOID_PERIOD: Duration = Duration::from_secs(30);
-/// Attempts to find another node before an avoided one is accepted. A node that is shutting down still refuses, but one
-/// that drained only this tunnel accepts the next.
+/// The number of attempts to find another node before an avoided one is accepted. A node that is shutting down still
+/// refuses, but one that drained only this tunnel accepts the next.
 const AVOID_ATTEMPTS: u32 = 3;
-/// Time a draining tunnel waits for its replacement while another tunnel is open.
+/// The time that a draining tunnel waits for its replacement while another tunnel is open.
 const REPLACED_WITHIN: Duration = Duration::from_secs(1);
 /// With this many replaced tunnels still open, one that recovers is kept instead, even if it is relayed.
 const MANY_REPLACED: usize = 8;
-/// Beyond this many, the oldest is closed with its sessions.
+/// Beyond this many replaced tunnels, the oldest is closed with its sessions.
 const MAX_REPLACED: usize = 16;
 
 /// The tunnels of one agent.
@@ -50,7 +53,7 @@ pub(crate) struct Plan {
     avoided: Vec<(NodeId, Instant)>,
     /// The number of nodes that a node last reported.
     cluster_size: Option<usize>,
-    /// The most tunnels that were open at once.
+    /// The largest number of tunnels that were open at once.
     max_open: usize,
     is_dialing: bool,
     search: Search,
@@ -59,7 +62,7 @@ pub(crate) struct Plan {
     node_stopped_at: Option<Instant>,
     /// Since when only a connection limit has kept the agent from serving.
     limited_since: Option<Instant>,
-    /// The lack of tunnels has been logged. This is cleared once all are open again.
+    /// Whether the lack of tunnels has been logged. This is cleared once all are open again.
     has_reported: bool,
 }
 
@@ -111,15 +114,17 @@ impl Plan {
             return Next::Retire(self.tunnels[at].id);
         }
         if let Some(at) =
-            self.tunnels.iter().position(|tunnel| self.leaves_at(tunnel).is_some_and(|at| now >= at))
+            self.tunnels.iter().position(|tunnel| self.leaves_at(tunnel).is_some_and(|due| now >= due))
         {
             return self.close(at, now);
         }
+
         let has_settled = self.search.has_failed() || self.search.lacks_permit();
         if has_settled && (1..self.wanted).contains(&self.open()) && !self.has_reported {
             self.has_reported = true;
             return Next::ReportDegraded;
         }
+
         let dial = self.next_dial();
         if dial.is_some_and(|at| now >= at) {
             self.is_dialing = true;
@@ -131,7 +136,7 @@ impl Plan {
         Next::Wait(self.tunnels.iter().filter_map(|tunnel| self.leaves_at(tunnel)).chain(dial).min())
     }
 
-    /// The number of tunnels that are not suspended, draining or closing.
+    /// Returns the number of tunnels that are not suspended, draining or closing.
     pub(crate) fn open(&self) -> usize {
         self.tunnels.iter().filter(|tunnel| tunnel.is_open()).count()
     }
@@ -141,7 +146,7 @@ impl Plan {
         self.tunnels.iter().any(PlannedTunnel::is_serving)
     }
 
-    /// The nodes that a new tunnel must not go to.
+    /// Returns the nodes that a new tunnel must not go to.
     pub(crate) fn nodes(&self, now: Instant) -> Vec<NodeId> {
         let is_excluded = |tunnel: &&PlannedTunnel| match tunnel.state {
             State::Wanted => !tunnel.is_replaceable,
@@ -192,7 +197,7 @@ impl Plan {
         self.open() == 0 && self.search.has_failed()
     }
 
-    /// The IDs of the tunnels that only finish their streams.
+    /// Returns the IDs of the tunnels that only finish their streams.
     fn closing(&self) -> impl Iterator<Item = u64> {
         self.tunnels.iter().filter(|tunnel| tunnel.state == State::Closing).map(|tunnel| tunnel.id)
     }
@@ -213,7 +218,7 @@ impl Plan {
         }
     }
 
-    /// When a draining tunnel closes, or `None` while the agent needs it.
+    /// Returns when a draining tunnel closes, or `None` while the agent needs it.
     fn leaves_at(&self, tunnel: &PlannedTunnel) -> Option<Instant> {
         let State::Draining(since) = tunnel.state else { return None };
         let is_gone = tunnel.is_node_stopping && tunnel.suspension.is_some();
@@ -227,6 +232,7 @@ impl Plan {
         }
     }
 
+    /// Closes the draining tunnel at index `at`, and avoids its node for a while.
     fn close(&mut self, at: usize, now: Instant) -> Next {
         let tunnel = &mut self.tunnels[at];
         tunnel.state = State::Closing;

@@ -1,5 +1,5 @@
-//! When the next dial starts. [`Plan::next_dial`] derives that from the tunnels' states and the recent failures, and no
-//! event sets it.
+//! The schedule of dials. [`Plan::next_dial`] derives the time of the next one from the tunnels' states and the recent
+//! failures, and no event sets it.
 
 use std::time::Duration;
 
@@ -10,10 +10,12 @@ use super::Plan;
 use super::search::{Cause, Failure, MAX_ATTEMPTS, RECONNECT_BACKOFF, RESUME_HEAD_START};
 use super::tunnel::{PlannedTunnel, Resumption, State};
 
-/// Delays between rounds of [`MAX_ATTEMPTS`]. Each costs about 15 kB, and the agent's URL may never lead to another node.
+/// The delays between rounds of [`MAX_ATTEMPTS`]. Each round costs about 15 kB, and the agent's URL may never lead to
+/// another node.
 pub(super) const SEARCH_BACKOFF: Backoff =
     Backoff::new(Duration::from_secs(30), Duration::from_secs(6 * 3600));
-/// Minimum time between rounds while no other node is known. One outside the cluster may share the URL.
+/// The minimum time between rounds while no other node is known. The search goes on because a node outside the cluster
+/// may share the URL.
 const BLIND_SEARCH_INTERVAL: Duration = Duration::from_secs(3600);
 /// Agents spread their search for a node that has joined over this time.
 const JOIN_JITTER: Duration = Duration::from_secs(5);
@@ -29,7 +31,7 @@ const FAST_RETRY: Duration = Duration::from_millis(500);
 const LONG_HEAD_START: Duration = Duration::from_secs(3);
 
 impl Plan {
-    /// When to dial next, or `None` if no dial is wanted.
+    /// Returns when to dial next, or `None` if no dial is wanted.
     pub(super) fn next_dial(&self) -> Option<Instant> {
         if self.is_dialing || self.open() >= self.wanted {
             return None;
@@ -44,7 +46,7 @@ impl Plan {
         Some(head_starts.chain(self.flapping.until).fold(after_failures, Instant::max))
     }
 
-    /// The number of failed attempts in this round. Without an open tunnel, the first round never ends.
+    /// Returns the number of failed attempts in this round. Without an open tunnel, the first round never ends.
     pub(super) fn attempts(&self) -> u32 {
         if self.open() > 0 { self.search.failures % MAX_ATTEMPTS } else { self.search.failures }
     }
@@ -77,8 +79,8 @@ impl Plan {
         if has_all_nodes { delay.max(BLIND_SEARCH_INTERVAL) } else { delay }
     }
 
-    /// Until when a suspended tunnel may be resumed without a rival. In a cluster its replacement is usually dialed at
-    /// once, in case its node is dead.
+    /// Returns until when a suspended tunnel may be resumed before a replacement is dialed. In a cluster its
+    /// replacement is usually dialed at once, in case its node is dead.
     fn head_start_end(&self, tunnel: &PlannedTunnel) -> Option<Instant> {
         let suspension = tunnel.suspension?;
         if tunnel.state != State::Wanted

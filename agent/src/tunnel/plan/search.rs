@@ -5,10 +5,10 @@ use std::time::Duration;
 use piko_units::Backoff;
 use tokio::time::Instant;
 
-/// Delays between attempts to reach a node.
+/// The delays between attempts to reach a node.
 pub(crate) const RECONNECT_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
-/// Consecutive attempts that reach no new node before the agent settles for the tunnels that it has.
+/// The number of consecutive attempts that reach no new node before the agent settles for the tunnels that it has.
 pub(crate) const MAX_ATTEMPTS: u32 = 5;
 /// For this long after a node's announced stop, its successor is expected at any moment.
 pub(super) const RESTART_PERIOD: Duration = Duration::from_secs(10);
@@ -79,7 +79,7 @@ impl Flapping {
         Flapping { backoff: RECONNECT_BACKOFF, until: None }
     }
 
-    /// Records that a tunnel broke, which counts as a flap unless it has been `stable_at` first.
+    /// Records that a tunnel broke, which counts as a flap if it happened before `stable_at`.
     pub(super) fn record(&mut self, stable_at: Instant, now: Instant) {
         if now < stable_at {
             self.until = Some(now + self.backoff.pause());

@@ -12,24 +12,26 @@ pub(super) struct PlannedTunnel {
     pub(super) state: State,
     /// This is set while the tunnel does not respond, and is kept in case the line recovers.
     pub(super) suspension: Option<Suspension>,
-    /// It has been suspended since the last dial began, so the result of that dial takes its place.
+    /// Whether the tunnel has been suspended at some point since the last dial began, so that the result of that dial
+    /// takes its place.
     pub(super) is_replaceable: bool,
-    /// Its node has announced that it shuts down.
+    /// Whether the tunnel's node has announced that it shuts down.
     pub(super) is_node_stopping: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
-    /// The agent wants to keep it.
+    /// The agent wants to keep the tunnel.
     Wanted,
-    /// It was resumed through another node or from a new address, and is kept only until another tunnel is open.
+    /// The tunnel was resumed through another node or from a new address, and is kept only until another tunnel is
+    /// open.
     Moved {
         /// This is false if its node may have stopped routing to it.
         may_serve: bool,
     },
-    /// The node asked at this time for the tunnel to close. It accepts streams until then.
+    /// The node asked at this time for the tunnel to close. The tunnel accepts streams until it closes.
     Draining(Instant),
-    /// It only finishes its open streams.
+    /// The tunnel only finishes its open streams.
     Closing,
 }
 
@@ -48,17 +50,17 @@ pub(crate) enum Resumption {
     Pending,
     /// A node has accepted the new connection, but the tunnel has not recovered yet.
     Accepted,
-    /// A node has responded, but does not resume it.
+    /// A node has responded, but does not resume the tunnel.
     Refused,
 }
 
 impl PlannedTunnel {
-    /// Whether it counts towards the wanted number of tunnels.
+    /// Whether the tunnel counts towards the wanted number of tunnels.
     pub(super) fn is_open(&self) -> bool {
         self.state == State::Wanted && self.suspension.is_none()
     }
 
-    /// Whether it accepts new streams.
+    /// Whether the tunnel accepts new streams.
     pub(super) fn is_serving(&self) -> bool {
         self.state != State::Closing && self.suspension.is_none()
     }
