@@ -32,8 +32,8 @@ use crate::tunnel::session::{DialResult, Placement, Tunnel};
 /// An event that an agent reports to the embedding program.
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// The listeners are registered on this node, except those with [`Public::refused`]. Reported again when a retry of
-    /// one of those succeeds.
+    /// The listeners are registered on this node, except those with [`Public::refused`]. The event is reported again
+    /// when a retry of a refused listener succeeds.
     Connected {
         /// The node.
         node_id: NodeId,
@@ -56,7 +56,8 @@ pub enum Event {
     },
 }
 
-/// An agent with the listeners of a configuration, not yet connected. See [`Agent::builder`] for one that a program controls.
+/// An agent with the listeners of a configuration, not yet connected. See [`Agent::builder`] for an agent that a
+/// program controls.
 pub struct Agent {
     pub(crate) listeners: Vec<Listener>,
     pub(crate) registry: Registry,
@@ -64,13 +65,14 @@ pub struct Agent {
     pub(crate) factory: ServiceFactory,
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) settings: Settings,
+    /// The time limit for the first tunnel (`connect.timeout`).
     pub(crate) first_connect: Duration,
     /// The wanted number of tunnels, each to a different node.
     pub(crate) tunnels: usize,
     /// The number of dedicated worker threads. `None` uses the caller's runtime.
     pub(crate) threads: Option<NonZero<usize>>,
     pub(crate) grace: Duration,
-    /// Streams being served, over all tunnels.
+    /// The streams being served, over all tunnels.
     pub(crate) streams: Streams,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) server: ServerConfig,
@@ -84,24 +86,24 @@ impl Agent {
     /// Creates an agent without connecting. Traffic runs on the runtime that calls [`Agent::run`].
     ///
     /// # Errors
-    /// If the configuration cannot work or is unsafe. Unlike a file, it may have a `grace_period` of 0, more than 8
-    /// tunnels, or a `token` beside `token_file`, which wins.
+    /// Fails if the configuration cannot work or is unsafe. Unlike a file, `config` may have a `grace_period` of 0,
+    /// more than 8 tunnels, or both a `token` and a `token_file`, in which case the file wins.
     pub fn new(config: AgentConfig) -> Result<Agent, AgentError> {
-        Agent::build(&config, None, &Traces::default(), None)?.with_listeners()
+        Agent::build(&config, None, &Traces::default(), None)?.require_listeners()
     }
 
-    /// Like [`Agent::new`], but traffic runs on dedicated threads; one per core gives the highest throughput. Request
-    /// spans go to `traces`.
+    /// Creates an agent like [`Agent::new`], but runs its traffic on dedicated threads. One thread per core gives the
+    /// highest throughput. Request spans go to `traces`.
     pub fn with_threads(
         config: AgentConfig,
         threads: NonZero<usize>,
         traces: &Traces,
     ) -> Result<Agent, AgentError> {
-        Agent::build(&config, Some(threads), traces, None)?.with_listeners()
+        Agent::build(&config, Some(threads), traces, None)?.require_listeners()
     }
 
-    /// Like [`Agent::with_threads`], but HTTP listeners connect to an HTTP/1.1 server in this process, which accepts its
-    /// connections from `server`. Not part of the stable API.
+    /// Creates an agent like [`Agent::with_threads`], but its HTTP listeners connect to an HTTP/1.1 server in this
+    /// process, which accepts its connections from `server`. This is not part of the stable API.
     #[doc(hidden)]
     pub fn in_process(
         config: AgentConfig,
@@ -109,11 +111,12 @@ impl Agent {
         traces: &Traces,
         server: mpsc::Sender<DuplexStream>,
     ) -> Result<Agent, AgentError> {
-        Agent::build(&config, Some(threads), traces, Some(InProcess::Http(server)))?.with_listeners()
+        Agent::build(&config, Some(threads), traces, Some(InProcess::Http(server)))?.require_listeners()
     }
 
-    /// Like [`Agent::with_threads`], but listeners of a directory connect to an HTTP/1.1 server in this process, which
-    /// accepts its connections from `server`. For `piko agent`; not part of the stable API.
+    /// Creates an agent like [`Agent::with_threads`], but the listeners of a directory connect to an HTTP/1.1 server in
+    /// this process, which accepts its connections from `server`. This is for `piko agent`, and not part of the stable
+    /// API.
     #[doc(hidden)]
     pub fn with_file_server(
         config: AgentConfig,
@@ -122,24 +125,27 @@ impl Agent {
         server: mpsc::Sender<(PathBuf, DuplexStream)>,
     ) -> Result<Agent, AgentError> {
         let agent = Agent::build(&config, Some(threads), traces, Some(InProcess::Files(server)))?;
-        if config.discovery.is_enabled() { Ok(agent) } else { agent.with_listeners() }
+        if config.discovery.is_enabled() { Ok(agent) } else { agent.require_listeners() }
     }
 
-    /// Makes the agent warn if another agent serves its endpoint. For `piko agent`; not part of the stable API.
+    /// Makes the agent warn if another agent serves its endpoint. This is for `piko agent`, and not part of the stable
+    /// API.
     #[doc(hidden)]
     pub fn warn_if_shared(&self) {
-        for entry in
-            self.listeners.iter().filter_map(|listener| self.registry.get(listener.endpoint.as_str()))
-        {
-            entry.status.send_modify(|status| status.is_name_implied = true);
+        for listener in &self.listeners {
+            if let Some(entry) = self.registry.get(listener.endpoint.as_str()) {
+                entry.status.send_modify(|status| status.is_name_implied = true);
+            }
         }
     }
 
-    /// Without a handle, an agent cannot get listeners later.
-    fn with_listeners(self) -> Result<Agent, AgentError> {
+    /// Fails if the agent has no listeners, since without a handle it cannot get any later.
+    fn require_listeners(self) -> Result<Agent, AgentError> {
         if self.listeners.is_empty() { Err(AgentError::NoListeners) } else { Ok(self) }
     }
 
+    /// Creates an agent, which may have no listeners yet. It reads the files that `config` names, and binds the
+    /// inspector's port.
     pub(crate) fn build(
         config: &AgentConfig,
         threads: Option<NonZero<usize>>,
@@ -154,8 +160,9 @@ impl Agent {
             )));
         }
         let listeners = config.resolve_all().map_err(AgentError::Config)?;
+
         let metrics = Arc::new(Metrics::new());
-        let inspector = inspector(&config.inspect)?;
+        let inspector = bind_inspector(&config.inspect)?;
         let ring = config.inspect.is_recording().then(|| Arc::new(Ring::new(&config.inspect)));
         let factory = ServiceFactory {
             metrics: metrics.clone(),
@@ -167,6 +174,7 @@ impl Agent {
             grace: config.grace_period.into(),
         };
         let registry = Registry::new(factory.all(&listeners)?);
+
         let endpoints: Vec<_> =
             listeners.iter().map(|resolved| resolved.listener.endpoint.to_string()).collect();
         let settings = Settings {
@@ -195,17 +203,17 @@ impl Agent {
         })
     }
 
-    /// The inspector's address, if it is enabled.
+    /// Returns the inspector's address, if it is enabled.
     pub fn inspector(&self) -> Option<SocketAddr> {
         self.inspector.as_ref().and_then(|listener| listener.local_addr().ok())
     }
 
-    /// A handle that changes the listeners, also while the agent runs.
+    /// Returns a handle that changes the listeners, even while the agent runs.
     pub fn reconciler(&self) -> Reconciler {
         self.reconciler.clone()
     }
 
-    /// The listeners that the agent was created with.
+    /// Returns the listeners that the agent was created with.
     pub fn listeners(&self) -> &[Listener] {
         &self.listeners
     }
@@ -225,7 +233,7 @@ impl Agent {
 }
 
 /// Binds the inspector's port, if one is configured.
-fn inspector(config: &InspectConfig) -> Result<Option<std::net::TcpListener>, AgentError> {
+fn bind_inspector(config: &InspectConfig) -> Result<Option<std::net::TcpListener>, AgentError> {
     let Some(addr) = config.wanted() else { return Ok(None) };
     let listener = api::bind(addr.socket()).map_err(|source| AgentError::Bind {
         key: "inspect.bind_addr".into(),
@@ -250,6 +258,7 @@ pub(crate) fn report_dial_failure(
     warn!(%error, tries, "failed to connect; retrying {}", when(pause));
 }
 
+/// Describes a delay for the log.
 fn when(pause: Duration) -> String {
     if pause.is_zero() { "now".into() } else { format!("in {pause:?}") }
 }

@@ -9,15 +9,15 @@ use std::task::{Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 use tokio::net::UdpSocket;
 
-/// Size of the length prefix.
+/// The size of the length prefix.
 pub(crate) const PREFIX: usize = 2;
 
 thread_local! {
-    /// Fits any datagram. Shared, so that an idle flow holds no buffer.
+    /// A receive buffer that fits any datagram. The flows of a thread share it, so that an idle flow holds no buffer.
     static BUFFER: RefCell<Vec<u8>> = RefCell::new(vec![0; usize::from(u16::MAX)]);
 }
 
-/// A datagram with its length prefix.
+/// Returns a datagram with its length prefix.
 pub(crate) fn frame(payload: &[u8]) -> Vec<u8> {
     [&(payload.len() as u16).to_be_bytes()[..], payload].concat()
 }

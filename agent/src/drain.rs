@@ -9,14 +9,17 @@ use tokio::time::timeout;
 
 /// The addresses that an endpoint's listener reaches.
 pub(crate) enum Scope {
-    /// Those of its service and routes, as configured. Empty if the listener was removed.
+    /// The addresses of the listener's service and routes, as configured. The list is empty if the listener was
+    /// removed.
     Addrs(Vec<String>),
+    /// The destinations that clients may name.
     Destinations(Arc<DestinationList>),
-    /// Any replica. A connection may have failed over to another than it names, and ends when its replica stops.
+    /// Any replica. A connection may have failed over from the replica that it names, and it ends when its actual
+    /// replica stops.
     Replicas,
 }
 
-/// The current scope of an endpoint, shared by its listener and all that this has replaced.
+/// The current scope of an endpoint, shared by its listener and by all the listeners that this one has replaced.
 #[derive(Clone)]
 pub(crate) struct Drain {
     scope: watch::Sender<Scope>,
@@ -48,7 +51,7 @@ impl Drain {
 
     /// Waits until a connection is no longer within the scope.
     pub(crate) async fn started(&self, is_within: impl Fn(&Scope) -> bool) {
-        // Cannot fail: `self` is the sender.
+        // The wait cannot fail, because `self` holds the sender.
         let _ = self.scope.subscribe().wait_for(|scope| !is_within(scope)).await.map(drop);
     }
 
@@ -56,7 +59,8 @@ impl Drain {
     pub(crate) async fn expired(&self, is_within: impl Fn(&Scope) -> bool) {
         loop {
             self.started(&is_within).await;
-            if timeout(self.grace, self.started(|scope| !is_within(scope))).await.is_err() {
+            let restored = self.started(|scope| !is_within(scope));
+            if timeout(self.grace, restored).await.is_err() {
                 return;
             }
         }

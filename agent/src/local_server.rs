@@ -17,17 +17,17 @@ use tokio::runtime::Handle;
 
 /// Scrapers and browser tabs need few connections. When the port is full, a new connection evicts the longest idle one.
 const CONNECTION_LIMIT: LimiterConfig = LimiterConfig { max: 64, address_share: 1.0, reserve: 0 };
-/// Short timeouts, since legitimate clients send their request and read the response promptly.
+/// The timeouts are short, since legitimate clients send their request and read the response promptly.
 const LIMITS: ConnLimits = ConnLimits {
     first_byte: None,
     tls: Duration::from_secs(5),
     head: Some(Duration::from_secs(10)),
-    // Longer than typical scrape intervals.
+    // This is longer than typical scrape intervals.
     idle: Some(Duration::from_secs(75)),
     write: Some(Duration::from_secs(5)),
     http: true,
 };
-/// Maximum size of a request head, in bytes. Larger ones get a 431.
+/// The maximum size of a request head, in bytes. Larger ones get a 431.
 const MAX_HEAD: usize = 32 << 10;
 
 /// A running server. Dropping it closes the port and its connections.
@@ -43,7 +43,7 @@ impl Drop for LocalServer {
 /// Serves `listener` with `handler` until the result is dropped.
 ///
 /// # Errors
-/// If the listener cannot be registered with the runtime.
+/// Fails if the listener cannot be registered with the runtime.
 pub(crate) fn serve<F, A>(
     listener: TcpListener,
     name: &'static str,

@@ -29,6 +29,7 @@ pub(crate) async fn run(mut listeners: Follower, unhealthy: watch::Sender<Unheal
     }
 }
 
+/// Starts the tasks of one listener. Dropping the result aborts them.
 fn spawn(service: &Arc<Service>, unhealthy: &watch::Sender<UnhealthyEndpoints>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     if service.revision.get().is_some() {
@@ -42,13 +43,15 @@ fn spawn(service: &Arc<Service>, unhealthy: &watch::Sender<UnhealthyEndpoints>) 
     tasks
 }
 
-/// Holds only the latest revision's pools, so that the others close with their last request.
+/// Evicts the idle connections of a listener's latest revision. It holds no other revision's pools, so that those close
+/// with their last request.
 async fn follow_revisions(service: Arc<Service>) {
     loop {
         let mut tasks = JoinSet::new();
         let current = service.current();
         evict_idle(&current, &mut tasks);
         service.revised.notified().await;
+
         // A long request may hold the old revision, whose idle connections nothing would evict.
         let next = service.current();
         if !Arc::ptr_eq(&current, &next) {
@@ -61,6 +64,7 @@ async fn follow_revisions(service: Arc<Service>) {
     }
 }
 
+/// Spawns an eviction task for each pool of a service and of its backends.
 fn evict_idle(service: &Service, tasks: &mut JoinSet<()>) {
     for backend in service.backends() {
         evict_idle(&backend.service, tasks);

@@ -27,7 +27,7 @@ use crate::threads::Threads;
 /// An agent's metrics, in their own registry.
 pub(crate) struct Metrics {
     registry: Registry,
-    /// `piko_log_lines_lost_total`: process-wide, read at scrape time.
+    /// The number of log lines that the whole process has dropped, which is read at scrape time.
     log_lost: IntCounter,
     process: ProcessMetrics,
     in_flight: IntGaugeVec,
@@ -37,10 +37,10 @@ pub(crate) struct Metrics {
     pub(crate) tunnels: IntGauge,
     pub(crate) suspended: IntGauge,
     pub(crate) connects: IntCounter,
-    /// Stalled streams that were reset, counted by the tunnel sessions.
+    /// The number of stalled streams that were reset, as counted by the tunnel sessions.
     pub(crate) stalled: Arc<AtomicU64>,
     stalled_streams: IntCounter,
-    /// Tunnel bytes, counted by the tunnel sessions.
+    /// The bytes sent and received over tunnels, as counted by the tunnel sessions.
     pub(crate) moved: Arc<ByteCounters>,
     bytes: IntCounterVec,
     pub(crate) discovery_up: IntGaugeVec,
@@ -57,15 +57,15 @@ impl Metrics {
         let r = &registry;
         let build = gauges(r, "piko_build_info", "Always 1; the version is a label", &["version"]);
         build.with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
-        let all = ["status", "method", "endpoint"];
+        let request_labels = ["status", "method", "endpoint"];
         Metrics {
             in_flight: gauges(r, "piko_agent_requests_in_flight", "Requests being served", &["endpoint"]),
-            requests: counters(r, "piko_agent_requests_total", "Requests served", &all),
+            requests: counters(r, "piko_agent_requests_total", "Requests served", &request_labels),
             latency: latencies(
                 r,
                 "piko_agent_request_latency_seconds",
                 "Time to the end of the response",
-                &all,
+                &request_labels,
             ),
             connected: gauge(r, "piko_agent_connected", "1 while there is a tunnel to a node"),
             tunnels: gauge(r, "piko_agent_tunnels", "Tunnels to nodes"),
@@ -128,6 +128,7 @@ impl Metrics {
         self.round_trips.lock().insert(id, (node_id.clone(), round_trip));
     }
 
+    /// Stops counting a tunnel for readiness, and stops exporting its round-trip time.
     pub(crate) fn closed(&self, id: u64) {
         self.round_trips.lock().remove(&id);
     }
@@ -139,7 +140,7 @@ impl Metrics {
 
     /// Updates the metrics that are sampled at scrape time, and renders all of them.
     fn render(&self, threads: &Threads) -> prometheus::Result<String> {
-        // Held throughout, so that a concurrent scrape does not see `rtt` between its reset and refill.
+        // The lock is held throughout, so that a concurrent scrape does not see `rtt` between its reset and refill.
         let round_trips = self.round_trips.lock();
         self.process.read(threads.all());
         raise(&self.log_lost, piko_telemetry::log::lost());
@@ -147,6 +148,7 @@ impl Metrics {
         for (direction, bytes) in self.moved.by_direction() {
             raise(&self.bytes.with_label_values(&[direction]), bytes);
         }
+
         // Drop the series of nodes that no longer have a tunnel.
         self.rtt.reset();
         for (node_id, round_trip) in round_trips.values() {
@@ -199,7 +201,7 @@ impl Drop for RequestCount<'_> {
 /// Serves `/metrics`, `/health` and `/ready` until the result is dropped.
 ///
 /// # Errors
-/// If the listener cannot be registered with the runtime.
+/// Fails if the listener cannot be registered with the runtime.
 pub(crate) fn serve(
     listener: std::net::TcpListener,
     metrics: Arc<Metrics>,

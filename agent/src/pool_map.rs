@@ -10,14 +10,15 @@ use piko_service::client::pool::Pool;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// Interval between evictions. One timer for all pools is cheaper than a task for each.
+/// The interval between evictions. One timer for all pools is cheaper than a task for each.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(500);
 
+/// A bounded set of connection pools, one for each key in use.
 pub(crate) struct PoolMap<K> {
-    /// Maximum pools that are kept. Further keys get a new connection for each request.
+    /// The maximum number of pools that are kept. Further keys get a new connection for each request.
     max: usize,
     pools: Mutex<HashMap<K, Arc<Pool>>>,
-    /// Notified when the first pool is added.
+    /// The signal that wakes the eviction task when the first pool is added.
     filled: Notify,
 }
 

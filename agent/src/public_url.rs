@@ -4,7 +4,7 @@ use piko_units::text::is_control;
 
 use crate::config::ServerUrl;
 
-/// Maximum URL length in bytes: room for a 253-byte host name plus scheme, port and path.
+/// The maximum length of a URL in bytes. It leaves room for a 253-byte host name plus scheme, port and path.
 const MAX_URL: usize = 512;
 
 /// The URLs at which clients reach an endpoint.
@@ -20,9 +20,10 @@ pub struct Public {
     pub hosts: Vec<String>,
     /// Why the node did not grant the listener's hosts or port.
     pub refused: Option<String>,
-    /// Why an HTTP endpoint has no `url`, or another has no `proxy`. Nodes up to 0.4.0 give no reason.
+    /// Why an HTTP endpoint has no `url`, or why an endpoint of another protocol has no `proxy`. Nodes up to 0.4.0 give
+    /// no reason.
     pub no_url: Option<String>,
-    /// The node authenticates the endpoint's clients.
+    /// Whether the node authenticates the endpoint's clients.
     pub needs_credentials: bool,
 }
 

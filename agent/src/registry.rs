@@ -21,10 +21,12 @@ pub(crate) struct Registry(watch::Sender<Entries>);
 #[derive(Default)]
 struct Entries {
     by_id: BTreeMap<u64, Arc<Entry>>,
+    /// The ID of each endpoint's listener.
     ids: HashMap<String, u64>,
-    /// IDs are never reused, so a node's late response cannot be taken for that of a newer listener.
+    /// The ID of the next listener. IDs are never reused, so a node's late response cannot be taken for that of a newer
+    /// listener.
     next_id: u64,
-    /// Lets a follower skip the search for removed entries.
+    /// The number of removals so far. While it is unchanged, a follower skips the search for removed entries.
     removals: u64,
     closed: bool,
 }
@@ -34,7 +36,7 @@ pub(crate) struct Entry {
     /// The listener ID on every tunnel.
     pub(crate) id: u64,
     pub(crate) service: Arc<Service>,
-    /// The agent started with the listener. A node that refuses it is of no use to the agent.
+    /// Whether the agent started with the listener. A node that refuses such a listener is of no use to the agent.
     pub(crate) required: bool,
     pub(crate) status: watch::Sender<Status>,
 }
@@ -50,8 +52,15 @@ pub(crate) struct Status {
     pub(crate) removed: bool,
     /// The warnings that have been logged.
     pub(crate) warnings: Vec<String>,
-    /// The user did not type the endpoint, and so does not mean to share it.
+    /// Whether the endpoint's name was implied rather than typed by the user, who then does not mean to share it.
     pub(crate) is_name_implied: bool,
+}
+
+/// When a listener joined the set.
+#[derive(PartialEq)]
+enum Added {
+    AtStartup,
+    Later,
 }
 
 impl Registry {
@@ -59,7 +68,7 @@ impl Registry {
     pub(crate) fn new(services: Vec<Service>) -> Registry {
         let mut entries = Entries::default();
         for service in services {
-            entries.insert(Arc::new(service), true);
+            entries.insert(Arc::new(service), Added::AtStartup);
         }
         Registry(watch::Sender::new(entries))
     }
@@ -68,11 +77,13 @@ impl Registry {
     pub(crate) fn add(&self, service: Arc<Service>) -> Result<(u64, watch::Receiver<Status>), AgentError> {
         let mut result = Err(AgentError::Closed);
         self.0.send_if_modified(|entries| {
-            result = entries.check(&service).map(|()| {
-                let entry = entries.insert(service.clone(), false);
-                (entry.id, entry.status.subscribe())
-            });
-            result.is_ok()
+            if let Err(error) = entries.check(&service) {
+                result = Err(error);
+                return false;
+            }
+            let entry = entries.insert(service.clone(), Added::Later);
+            result = Ok((entry.id, entry.status.subscribe()));
+            true
         });
         result
     }
@@ -84,7 +95,7 @@ impl Registry {
             removed = entries.remove(id);
             removed.is_some()
         });
-        // Dropped outside the lock: the program's service may own another listener.
+        // The entry is dropped outside the lock, because the program's service may own another listener.
         removed.is_some()
     }
 
@@ -93,15 +104,17 @@ impl Registry {
         self.0.send_if_modified(|entries| {
             let is_modified = !removed.is_empty() || !services.is_empty();
             for endpoint in removed {
-                entries.ids.get(endpoint.as_str()).copied().and_then(|id| entries.remove(id));
+                if let Some(&id) = entries.ids.get(endpoint.as_str()) {
+                    entries.remove(id);
+                }
             }
             for service in services {
-                if let Some(previous) =
-                    entries.ids.get(service.endpoint.as_str()).copied().and_then(|id| entries.take(id))
+                if let Some(&id) = entries.ids.get(service.endpoint.as_str())
+                    && let Some(previous) = entries.take(id)
                 {
                     previous.service.replaced_at.get_or_init(Instant::now);
                 }
-                entries.insert(Arc::new(service), false);
+                entries.insert(Arc::new(service), Added::Later);
             }
             is_modified
         });
@@ -109,11 +122,14 @@ impl Registry {
 
     /// Removes all listeners, and accepts no more.
     pub(crate) fn close(&self) {
+        // As in `remove`, the entries are dropped outside the lock.
         let mut removed = Vec::new();
         self.0.send_modify(|entries| {
             entries.closed = true;
             let ids: Vec<_> = entries.by_id.keys().copied().collect();
-            removed.extend(ids.into_iter().filter_map(|id| entries.remove(id)));
+            for id in ids {
+                removed.extend(entries.remove(id));
+            }
         });
     }
 
@@ -122,7 +138,7 @@ impl Registry {
         entries.by_id.get(entries.ids.get(endpoint)?).cloned()
     }
 
-    /// The listeners, in the order in which they were added.
+    /// Returns the listeners, in the order in which they were added.
     pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
         self.0.borrow().by_id.values().cloned().collect()
     }
@@ -136,6 +152,7 @@ impl Registry {
 }
 
 impl Entries {
+    /// Checks that a listener can be added.
     fn check(&self, service: &Service) -> Result<(), AgentError> {
         if self.closed {
             return Err(AgentError::Closed);
@@ -151,7 +168,8 @@ impl Entries {
         Ok(())
     }
 
-    fn insert(&mut self, service: Arc<Service>, required: bool) -> &Entry {
+    fn insert(&mut self, service: Arc<Service>, added: Added) -> &Entry {
+        let required = added == Added::AtStartup;
         let id = self.next_id;
         self.next_id += 1;
         self.ids.insert(service.endpoint.to_string(), id);
@@ -159,6 +177,7 @@ impl Entries {
         self.by_id.entry(id).or_insert(Arc::new(entry))
     }
 
+    /// Takes a listener out of the set without marking it as removed, so that it can overlap with its successor.
     fn take(&mut self, id: u64) -> Option<Arc<Entry>> {
         let entry = self.by_id.remove(&id)?;
         self.ids.remove(entry.service.endpoint.as_str());
@@ -166,6 +185,7 @@ impl Entries {
         Some(entry)
     }
 
+    /// Takes a listener out of the set, and marks it as removed.
     fn remove(&mut self, id: u64) -> Option<Arc<Entry>> {
         let entry = self.take(id)?;
         entry.service.removed.store(true, Relaxed);
@@ -197,7 +217,7 @@ impl Follower {
         self.update()
     }
 
-    /// Updates the copy.
+    /// Updates the copy, and returns how it has changed.
     pub(crate) fn update(&mut self) -> Changes {
         let entries = self.entries.borrow_and_update();
         let mut removed = Vec::new();
@@ -212,7 +232,7 @@ impl Follower {
         Changes { removed, added }
     }
 
-    /// The listeners as of the last update.
+    /// Returns the listeners as of the last update.
     pub(crate) fn known(&self) -> impl ExactSizeIterator<Item = &Arc<Entry>> {
         self.known.values()
     }

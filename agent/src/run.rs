@@ -30,20 +30,24 @@ const MIN_ATTEMPT: Duration = Duration::from_millis(200);
 
 impl Agent {
     /// Runs until `shutdown` is canceled, then lets open streams finish within the grace period. Unless other agents
-    /// take over, it serves new ones meanwhile, and closes idle connections early. Fails only
-    /// before the first successful connection.
+    /// take over, it serves new streams meanwhile, and closes idle connections early.
+    ///
+    /// # Errors
+    /// Fails only before the first successful connection.
     pub async fn run(self, shutdown: CancellationToken, on_event: impl Fn(Event)) -> Result<(), AgentError> {
-        // Drained by this task, so it holds only the events of one poll.
+        // This task drains the channel, so it holds only the events of one poll.
         let (events, mut pending) = mpsc::unbounded_channel();
         let report = async {
             while let Some(event) = pending.recv().await {
                 on_event(event);
             }
         };
-        tokio::join!(self.run_boxed(shutdown, events), report).0
+        let (result, ()) = tokio::join!(self.run_boxed(shutdown, events), report);
+        result
     }
 
-    /// Neither generic nor `async`, or each caller would compile the whole agent again.
+    /// Returns the agent's future. This function is neither generic nor `async`, or each caller would compile the whole
+    /// agent again.
     fn run_boxed(
         self,
         shutdown: CancellationToken,
@@ -52,6 +56,8 @@ impl Agent {
         Box::pin(self.serve_gracefully(shutdown, move |event| drop(events.send(event))))
     }
 
+    /// Wraps [`Agent::serve`] in the first phase of a shutdown, during which the listeners stay registered. Both phases
+    /// share one grace period.
     async fn serve_gracefully(
         self,
         shutdown: CancellationToken,
@@ -91,13 +97,15 @@ impl Agent {
         let threads = Threads::start(self.threads).map_err(AgentError::Threads)?;
         let _server = self.serve_metrics(&threads).await?;
         let _inspector = self.serve_inspector(&threads)?;
+
         let (reports, unhealthy) = watch::channel(UnhealthyEndpoints::new());
         let _maintenance =
             AbortOnDropHandle::new(tokio::spawn(maintenance::run(self.registry.follow(), reports)));
         let cluster = self.cluster.clone();
         let _refresh = AbortOnDropHandle::new(tokio::spawn(async move { cluster.tokens.refresh().await }));
+
         let first = tokio::select! {
-            first = self.first(&threads, &on_event) => first?,
+            first = self.open_first(&threads, &on_event) => first?,
             () = shutdown.cancelled() => return Ok(()),
         };
         let serving = supervisor::run(&self, threads, first, unhealthy, &on_event, shutdown).await;
@@ -141,7 +149,7 @@ impl Agent {
     }
 
     /// Opens the first tunnel, retrying retryable errors until `connect.timeout`.
-    async fn first(
+    async fn open_first(
         &self,
         threads: &Arc<Threads>,
         on_event: &impl Fn(Event),
@@ -160,7 +168,8 @@ impl Agent {
                 }
                 Ok(Err(e)) if e.is_retryable() => last = Some(e),
                 Ok(Err(e)) => return Err(e),
-                // No node is excluded yet, and no permit taken. `Err` is the deadline.
+                // `Known` and `AtLimit` are not expected, since no node is excluded yet and no permit is taken. `Err`
+                // means that the deadline has passed.
                 Ok(Ok((DialResult::Known | DialResult::AtLimit, _))) | Err(_) => {}
             }
             let left = deadline.saturating_duration_since(Instant::now());
@@ -174,6 +183,7 @@ impl Agent {
         Err(AgentError::ConnectTimeout { within: self.first_connect, last })
     }
 
+    /// Waits up to the grace period for the tunnels and their streams to finish.
     async fn drain(&self, mut tunnels: JoinSet<SessionError>) {
         info!("shutting down: draining requests");
         self.streams.end_flows.cancel();
@@ -188,10 +198,13 @@ impl Agent {
     }
 }
 
-/// The pause before the next attempt, if there is time for one. Pauses shrink towards the deadline, so that a node that
-/// comes up shortly before it is still reached.
+/// Returns the pause before the next attempt, if there is time for one. Pauses shrink towards the deadline, so that a
+/// node that comes up shortly before it is still reached.
 fn next_pause(backoff: &mut Backoff, left: Duration) -> Option<Duration> {
-    (left >= MIN_ATTEMPT).then(|| backoff.pause().min(left / 2))
+    if left < MIN_ATTEMPT {
+        return None;
+    }
+    Some(backoff.pause().min(left / 2))
 }
 
 #[cfg(test)]

@@ -6,18 +6,19 @@ use piko_tunnel::shutdown::StreamTracker;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
-/// Shared by all tunnels.
+/// The state of a shutdown, which all tunnels share.
 #[derive(Default)]
 pub(crate) struct Shutdown {
     pub(crate) streams: StreamTracker,
-    /// Makes each tunnel report to its node that the agent is leaving.
+    /// Canceling this makes each tunnel report to its node that the agent is leaving.
     pub(crate) leaving: CancellationToken,
-    /// Canceled when a node reports that other agents serve every endpoint.
+    /// This is canceled when a node reports that other agents serve every endpoint.
     pub(crate) replaced: CancellationToken,
 }
 
 impl Shutdown {
-    /// Returns when the listeners should be unregistered.
+    /// Waits until the listeners should be unregistered, because other agents have taken over or no stream is left to
+    /// wait for.
     pub(crate) async fn serve_as_last_resort(&self, grace: Duration) {
         let replaced = async {
             info!("shutting down: serving until open streams finish or another agent takes over");

@@ -14,7 +14,8 @@ use crate::error::AgentError;
 use crate::service::factory::InProcess;
 
 impl Agent {
-    /// Like [`Agent::in_process`], on the current runtime. `instance` is the name that it keeps across restarts.
+    /// Creates an agent like [`Agent::in_process`], but on the current runtime. `instance` is the name that the agent
+    /// keeps across restarts.
     #[doc(hidden)]
     pub fn simulated(
         config: &AgentConfig,

@@ -43,17 +43,17 @@ impl Threads {
         Ok(Arc::new(Threads(threads)))
     }
 
-    /// The runtime of each thread.
+    /// Returns the runtime of each thread.
     pub(crate) fn all(&self) -> impl Iterator<Item = &Handle> {
         self.0.iter().map(|thread| &thread.handle)
     }
 
-    /// A slot on the first thread, for a tunnel.
+    /// Returns a slot on the first thread, for a tunnel.
     pub(crate) fn first(self: &Arc<Self>) -> ThreadSlot {
         self.slot(0)
     }
 
-    /// A slot on the least loaded thread, for a lane.
+    /// Returns a slot on the least loaded thread, for a lane.
     pub(crate) fn next(self: &Arc<Self>) -> ThreadSlot {
         let counts = self.0.iter().map(|one| one.tunnels.load(Relaxed));
         // Concurrent calls may pick the same thread; the balance need not be exact.
@@ -74,21 +74,21 @@ fn start_one(index: usize) -> std::io::Result<Thread> {
     let (running, ended) = oneshot::channel::<()>();
     thread::Builder::new().name("lane".into()).spawn(move || {
         per_thread::set_index(index);
-        // Resolves with an error when the sender is dropped, which is the shutdown signal.
+        // `ended` fails when its sender is dropped, which is the shutdown signal.
         let _ = runtime.block_on(ended);
         runtime.shutdown_background();
     })?;
     Ok(Thread { handle, tunnels: AtomicUsize::new(0), _running: Some(running) })
 }
 
-/// Counts a tunnel or lane against a thread until dropped.
+/// A guard that counts a tunnel or lane against a thread.
 pub(crate) struct ThreadSlot {
     threads: Arc<Threads>,
     index: usize,
 }
 
 impl ThreadSlot {
-    /// The thread's runtime.
+    /// Returns the thread's runtime.
     pub(crate) fn handle(&self) -> &Handle {
         &self.threads.0[self.index].handle
     }

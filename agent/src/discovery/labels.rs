@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use crate::config::{ListenerConfig, Protocol, deserialize_listeners};
 
-/// Maximum size of a value, in bytes. As much as a listener's policy may have.
+/// The maximum size of a value in bytes, which is as much as a listener's policy may have.
 const MAX_VALUE: usize = 32 << 10;
 
 /// The listener keys that a label may set. None names an address, a destination or a file.
@@ -69,7 +69,8 @@ impl Syntax {
     /// Selects Piko's labels.
     ///
     /// # Errors
-    /// If one is unknown. It may be a misspelled guard, so that includes a wrong case or separator in the prefix.
+    /// Fails if a label is unknown. It may be a misspelled guard, so that includes a wrong case or separator in the
+    /// prefix.
     pub fn parse<'a>(
         self,
         all: impl IntoIterator<Item = (&'a String, &'a String)>,
@@ -98,7 +99,8 @@ impl Syntax {
         Ok(Labels { prefix: self.prefix, values })
     }
 
-    /// The endpoint, hosts and port that labels name, however invalid they are otherwise: see [`Closed`](super::Closed).
+    /// Returns the endpoint, hosts and port that the labels name, however invalid they are otherwise. See
+    /// [`Closed`](super::Closed).
     pub fn names<'a>(self, all: impl IntoIterator<Item = (&'a String, &'a String)>) -> ListenerConfig {
         let mut config = ListenerConfig::new("", "", Protocol::Http);
         for (name, value) in
@@ -132,22 +134,22 @@ impl Labels {
     /// The keys that restrict access.
     pub const GUARDS: [&str; 3] = ["allow_ips", "basic_auth", "logins"];
 
-    /// Whether any of them is set.
+    /// Whether any key of [`Labels::GUARDS`] is set.
     pub fn has_guard(&self) -> bool {
         Labels::GUARDS.iter().any(|key| self.get(key).is_some())
     }
 
-    /// Whether there are none.
+    /// Whether the container or object has no labels for Piko.
     pub fn is_empty(&self) -> bool {
         self.values.is_empty()
     }
 
-    /// The value of a key.
+    /// Returns the value of a key, which is given without the prefix.
     pub fn get(&self, key: &str) -> Option<&str> {
         self.values.get(key).map(String::as_str)
     }
 
-    /// Sets a key that has no label.
+    /// Sets a key, unless a label has set it.
     pub fn set_default(&mut self, key: &str, value: &str) {
         self.values.entry(key.to_owned()).or_insert_with(|| value.to_owned());
     }
@@ -157,10 +159,10 @@ impl Labels {
         self.get("protocol").is_none_or(|protocol| protocol == "http")
     }
 
-    /// The `addr` of a service at a socket address.
+    /// Returns the `addr` of a service at a socket address.
     ///
     /// # Errors
-    /// If `scheme` is invalid.
+    /// Fails if `scheme` is invalid.
     pub fn addr(&self, socket: SocketAddr) -> Result<String, String> {
         match self.get("scheme") {
             None => Ok(socket.to_string()),
@@ -173,19 +175,21 @@ impl Labels {
     /// Parses the listener keys, with the code that parses the file.
     ///
     /// # Errors
-    /// With the label whose value has the wrong form.
+    /// Fails with the label whose value has the wrong form.
     pub fn listener(&self, endpoint: &str, addr: &str) -> Result<ListenerConfig, String> {
         let mut keys =
             Map::from_iter([("endpoint_id".into(), json!(endpoint)), ("addr".into(), json!(addr))]);
         let mut listener = deserialize(&keys)?;
-        // Key by key, because serde's errors do not name the key.
+        // The keys are added one at a time, because serde's errors do not name the key.
         for (key, kind) in KEYS {
             let Some(text) = self.get(key) else { continue };
             let in_label = |error: String| format!("{}{key}: {error}", self.prefix);
             let value = kind.value(text).map_err(in_label)?;
             match key.split_once('.') {
                 Some((section, key)) => keys.entry(section).or_insert(Value::Null)[key] = value,
-                None => drop(keys.insert(key.into(), value)),
+                None => {
+                    keys.insert(key.into(), value);
+                }
             }
             listener = deserialize(&keys).map_err(in_label)?;
         }

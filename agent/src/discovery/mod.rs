@@ -1,5 +1,8 @@
 //! Listeners from sources other than the file. A source translates what it finds into a [`Listing`], and gives that to
 //! the [`Reconciler`](crate::Reconciler).
+//!
+//! Start with [`docker`]. It shares the parsing of [`Labels`], and the recognition of other proxies' guards
+//! (`foreign/`), with the Kubernetes source in `crates/kubernetes`.
 
 pub mod docker;
 #[doc(hidden)]

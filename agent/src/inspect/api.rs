@@ -43,13 +43,13 @@ const PAGE: &str = include_str!("page/index.html");
 const SCRIPT: &str = include_str!("page/inspect.js");
 const MESSAGE: &str = include_str!("page/message.js");
 const STYLE: &str = include_str!("page/inspect.css");
-/// Number of following ports to try if the configured one is in use.
+/// The number of following ports to try if the configured one is in use.
 const FALLBACK_PORTS: u16 = 16;
-/// Maximum size of a replay edit, in bytes.
+/// The maximum size of a replay edit, in bytes.
 const MAX_EDIT: usize = 4 << 20;
-/// Time limit for receiving a replay edit.
+/// The time limit for receiving a replay edit.
 const EDIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Long-poll timeout, shorter than that of any proxy in between.
+/// The long-poll timeout, which is shorter than that of any proxy in between.
 const POLL_TIMEOUT: Duration = Duration::from_secs(25);
 /// Content encodings that browsers can decode.
 const ENCODINGS: [&str; 5] = ["gzip", "x-gzip", "deflate", "br", "zstd"];
@@ -66,7 +66,7 @@ pub(crate) struct ApiState {
 /// Binds the configured port, else one of the following ports, else any: a busy port must not stop the agent.
 ///
 /// # Errors
-/// If the address is not local.
+/// Fails if the address is not local.
 pub(crate) fn bind(wanted: SocketAddr) -> std::io::Result<TcpListener> {
     let next = (0..=FALLBACK_PORTS).map(|n| wanted.port().saturating_add(n)).chain([0]);
     let mut taken = None;
@@ -152,7 +152,7 @@ impl ApiState {
     }
 }
 
-/// A listener, and where clients reach it according to the last report of a node.
+/// Describes a listener, and where clients reach it according to the last report of a node.
 fn endpoint(entry: &Entry) -> Value {
     let service = entry.service.current();
     let public = entry.status.borrow().public.clone();

@@ -74,7 +74,7 @@ fn with_body(exchange: &CapturedExchange, secrets: &Secrets, body: Vec<u8>) -> S
         args.push("-H 'content-type:'".into());
     }
     match printable(&body) {
-        // Not `--data-binary`, which treats a leading `@` as a file name.
+        // `--data-binary` would treat a leading `@` as a file name.
         Some(text) => format!("{} --data-raw {}", args.join(" "), quoted(text)),
         // An argument cannot hold NUL, and `$(…)` drops trailing newlines.
         None => format!("echo {} | base64 -d | {} --data-binary @-", STANDARD.encode(body), args.join(" ")),
@@ -87,14 +87,15 @@ fn host_selects_endpoint(host: &str, endpoint: &str) -> bool {
     endpoint.starts_with('*') || start.is_some() && host[endpoint.len()..].starts_with('.')
 }
 
-/// The bytes as text, if they are safe to paste. A terminal acts on control characters even inside quotes (Ctrl-C ends the
-/// quote, Tab completes), and bidirectional controls make a command read differently from what it does.
+/// Returns the bytes as text, if they are safe to paste. A terminal acts on control characters even inside quotes
+/// (Ctrl-C ends the quote, Tab completes), and bidirectional controls make a command read differently from what it
+/// does.
 fn printable(bytes: &[u8]) -> Option<&str> {
     let is_unsafe = |c: char| c != '\n' && piko_units::text::is_control(c);
     str::from_utf8(bytes).ok().filter(|text| !text.contains(is_unsafe))
 }
 
-/// One shell word, in printable characters, that expands to exactly these bytes.
+/// Returns one shell word, in printable characters, that expands to exactly these bytes.
 fn quoted(bytes: impl AsRef<[u8]>) -> String {
     if let Some(text) = printable(bytes.as_ref()) {
         // Backslashes go outside the quotes too: inside, fish treats them as escapes.

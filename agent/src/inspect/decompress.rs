@@ -5,7 +5,7 @@ use std::io::Read;
 use http::HeaderMap;
 use http::header::CONTENT_ENCODING;
 
-/// Maximum decompressed size in bytes. A small input can expand to gigabytes.
+/// The maximum decompressed size in bytes. A small input can expand to gigabytes.
 const MAX_DECOMPRESSED: u64 = 1 << 20;
 
 /// Decompresses the recorded part of a body. Returns `None` if it is not compressed, uses an unknown encoding or is too
@@ -30,12 +30,12 @@ fn reader<'a>(coding: &str, compressed: &'a [u8]) -> Option<Box<dyn Read + 'a>> 
     })
 }
 
-/// Decompressor for one direction of a WebSocket. Messages must be passed in order, since each may refer to earlier
+/// The decompressor for one direction of a WebSocket. Messages must be passed in order, since each may refer to earlier
 /// ones (RFC 7692).
 #[cfg(feature = "unpack")]
 pub(super) struct Messages {
     stream: flate2::Decompress,
-    /// Total decompressed bytes so far.
+    /// The number of bytes decompressed so far.
     decompressed: usize,
 }
 
@@ -79,13 +79,13 @@ impl Messages {
     }
 }
 
-/// Stub, so that a program that embeds an agent can omit the decompression crates.
+/// A stub, so that a program that embeds an agent can omit the decompression crates.
 #[cfg(not(feature = "unpack"))]
 fn reader(_: &str, _: &[u8]) -> Option<std::io::Empty> {
     None
 }
 
-/// Stub for builds without the decompression crates.
+/// A stub for builds without the decompression crates.
 #[cfg(not(feature = "unpack"))]
 #[derive(Default)]
 pub(super) struct Messages {}

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-/// Limit on reported differences. Beyond it, the exchanges have too little in common for a list to help.
+/// The limit on reported differences. Beyond it, the exchanges have too little in common for a list to help.
 const MAX_DIFFERENCES: usize = 500;
 
 /// Headers that differ in every request or response.
@@ -17,7 +17,7 @@ const IGNORED_HEADERS: [&str; 5] =
 pub(super) struct Difference {
     /// The location, such as `status`, `request header accept` or `response body .items[0].price`.
     what: String,
-    /// `null` if the value is absent.
+    /// The value in the first exchange, or `null` if it is absent.
     a: Option<String>,
     b: Option<String>,
 }
@@ -57,7 +57,7 @@ fn text(value: &Value) -> Option<String> {
     }
 }
 
-/// The headers and trailers of a message. Repeated values are joined with commas.
+/// Returns the headers and trailers of a message. Repeated values are joined with commas.
 fn headers(message: &Value) -> BTreeMap<&str, String> {
     let mut headers = BTreeMap::<&str, String>::new();
     let rows = ["headers", "trailers"].into_iter().flat_map(|list| message[list].as_array()).flatten();
@@ -126,7 +126,7 @@ fn diff_json(found: &mut Vec<Difference>, what: String, a: Option<&Value>, b: Op
             }
         }
         _ => {
-            // Rendered as JSON, to distinguish 1 from "1".
+            // Values are rendered as JSON, to distinguish 1 from "1".
             let json = |value: Option<&Value>| value.map(Value::to_string);
             found.push(Difference { what: what.trim_end().to_owned(), a: json(a), b: json(b) });
         }

@@ -17,7 +17,7 @@ pub(super) struct Filter {
     path: Option<String>,
     status: Option<Statuses>,
     slower_than: Option<Duration>,
-    /// Searched for in the endpoint, host, path, redacted headers and bodies.
+    /// A text to search for in the endpoint, host, path, redacted headers and bodies.
     text: Option<String>,
     pub(super) limit: Option<usize>,
 }
@@ -25,7 +25,7 @@ pub(super) struct Filter {
 #[derive(Debug, PartialEq, Eq)]
 enum Statuses {
     One(u16),
-    /// `2xx`: those from 200 to 299.
+    /// A class of statuses, such as `2xx` for those from 200 to 299.
     Class(u16),
     /// `error`: the service did not respond, or a gRPC call failed.
     Error,

@@ -34,7 +34,7 @@ pub(super) fn check(method: &Method, headers: &HeaderMap, page: bool, token: &st
     let read = matches!(*method, Method::GET | Method::HEAD);
     match headers.get("sec-fetch-site").map(HeaderValue::as_bytes) {
         None | Some(b"same-origin" | b"none") => {}
-        // Navigation from a link, for example in a chat.
+        // The user may have followed a link, for example in a chat.
         Some(_) if page && read => {}
         Some(_) => return Err(foreign),
     }

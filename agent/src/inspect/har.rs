@@ -11,7 +11,7 @@ use super::view::Content;
 use crate::recording::exchange::{CapturedExchange, Recording};
 use crate::recording::redact::Secrets;
 
-/// Limit on decompressed bytes per archive. A thousand small bodies could expand to a gigabyte.
+/// The limit on decompressed bytes per archive. A thousand small bodies could expand to a gigabyte.
 const MAX_DECOMPRESSED: usize = 16 << 20;
 
 /// Builds an archive from exchanges, which must be oldest first. Those still in flight are skipped.
@@ -43,7 +43,7 @@ fn entry(exchange: &CapturedExchange, secrets: &Secrets, budget: &mut usize) -> 
         "bodySize": exchange.up.size.load(Relaxed),
     });
     if exchange.up.size.load(Relaxed) > 0 {
-        // No `params`: it excludes `text`, and readers that find both ignore the text.
+        // `params` is left out, because it excludes `text`, and readers that find both ignore the text.
         request["postData"] = json!({"mimeType": view::content_type(&request_head.headers)});
         add_body(&mut request["postData"], exchange, (&request_head.headers, &exchange.up), budget);
     }

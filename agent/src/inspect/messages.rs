@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 
 use super::decompress::Messages;
 
-/// Maximum number of bytes shown of a binary message.
+/// The maximum number of bytes shown of a binary message.
 const MAX_BINARY_BYTES: usize = 4096;
-/// Opcodes. Those from [`CLOSE`] up are control frames, which are not part of a message (section 5.2).
+/// The opcodes. Those from [`CLOSE`] up are control frames, which are not part of a message (section 5.2).
 const CONTINUATION: u8 = 0;
 const TEXT: u8 = 1;
 const CLOSE: u8 = 8;
@@ -14,12 +14,12 @@ const CLOSE: u8 = 8;
 /// A frame, or several fragments joined into a message.
 struct Frame {
     is_final: bool,
-    /// Compressed with `permessage-deflate` (RFC 7692), which browsers always offer.
+    /// Whether the frame is compressed with `permessage-deflate` (RFC 7692), which browsers always offer.
     is_compressed: bool,
     opcode: u8,
-    /// Unmasked.
+    /// The payload, with its mask removed.
     payload: Vec<u8>,
-    /// The end was not captured, or has not arrived yet.
+    /// Whether the end was not captured, or has not arrived yet.
     is_truncated: bool,
 }
 
@@ -99,7 +99,7 @@ impl Frame {
         let _ = match (self.opcode, decoded) {
             (_, None) => writeln!(text, "{name}, compressed{end}"),
             (_, Some(payload)) if payload.is_empty() => writeln!(text, "{name}{end}"),
-            // A status code and a reason (section 5.5.1).
+            // The payload is a status code and a reason (section 5.5.1).
             (CLOSE, Some(payload)) if payload.len() >= 2 => {
                 let status = u16::from_be_bytes([payload[0], payload[1]]);
                 writeln!(

@@ -1,4 +1,4 @@
-//! The request inspector, which serves the exchanges that the `recording` module has captured on a loopback port.
+//! The request inspector, a loopback port that shows what the `recording` module has captured. Start with `api.rs`.
 //!
 //! | File | Contents |
 //! |---|---|

@@ -23,11 +23,11 @@ use super::{curl, diff, har, view};
 use crate::recording::exchange::CapturedExchange;
 use crate::recording::ring::Ring;
 
-/// Default number of exchanges in a list.
+/// The default number of exchanges in a list.
 const DEFAULT_LIMIT: usize = 200;
-/// Long-poll timeout for a node, which itself gives up after 15 seconds.
+/// The long-poll timeout for a node, which itself gives up after 15 seconds.
 const NODE_POLL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for a node to read a response.
+/// The time limit for a node to read a response.
 const SEND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A response, or an error status with a message for the user.
@@ -55,7 +55,7 @@ fn run_query(ring: &Ring, path: &[&str], query: &str) -> ApiResult {
     let whole = |id| Ok(view::whole(&*one(ring, id)?, &ring.secrets));
     match path {
         ["har"] => {
-            // No default limit: a partial archive would look complete.
+            // There is no default limit, because a partial archive would look complete.
             let (mut found, _) = found(ring, &filter(query)?, usize::MAX);
             found.reverse();
             Ok(json(&har::archive(found.iter().map(|one| &**one), &ring.secrets)))
@@ -100,7 +100,7 @@ pub(crate) async fn respond((path, query): (String, String), ring: Arc<Ring>, re
     }
 }
 
-/// The state of the ring, included in every list.
+/// Returns the state of the ring, which is included in every list.
 pub(crate) fn state(ring: &Ring) -> Value {
     json!({ "version": ring.version(), "lost": ring.lost(), "used_bytes": ring.used() })
 }
@@ -142,7 +142,7 @@ pub(crate) fn error_response((status, message): (StatusCode, String)) -> Respons
     response
 }
 
-/// A JSON response, which is safe to print on a terminal whatever a client has sent.
+/// Builds a JSON response, which is safe to print on a terminal whatever a client has sent.
 pub(crate) fn json(value: &Value) -> Response<Full<Bytes>> {
     typed_response(format!("{}\n", escape_json(&value.to_string())), "application/json")
 }

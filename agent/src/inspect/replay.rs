@@ -31,9 +31,9 @@ use crate::recording::ring::Ring;
 use crate::service::Service;
 use crate::threads::ThreadSlot;
 
-/// Maximum concurrent replays. A user normally runs one at a time.
+/// The maximum number of concurrent replays. A user normally runs one at a time.
 const MAX_CONCURRENT: usize = 16;
-/// Time limit for a replay, since an event stream never ends.
+/// The time limit for a replay, since an event stream never ends.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Edits to a request. Omitted fields keep their recorded values.
@@ -42,7 +42,7 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Edit {
     method: Option<String>,
     path: Option<String>,
-    /// Replaces all headers. A redacted value stands for the original one.
+    /// The headers that replace all recorded ones. A redacted value stands for the original one.
     headers: Option<Vec<(String, String)>>,
     text: Option<String>,
     base64: Option<String>,
@@ -51,7 +51,7 @@ pub(super) struct Edit {
 /// The status and message for a rejected replay.
 pub(super) type Rejection = (StatusCode, String);
 
-/// Limits the replays in flight.
+/// The limit on the replays in flight.
 pub(super) struct Replays(Arc<Semaphore>);
 
 impl Replays {

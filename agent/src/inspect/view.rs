@@ -14,7 +14,7 @@ use super::{decompress, messages};
 use crate::recording::exchange::{CapturedExchange, Recording};
 use crate::recording::redact::Secrets;
 
-/// The summary of an exchange, for lists.
+/// Returns the summary of an exchange, for lists.
 pub(super) fn line(exchange: &CapturedExchange, secrets: &Secrets) -> Value {
     let request_head = &exchange.request_head;
     let kind = exchange.kind();
@@ -35,14 +35,14 @@ pub(super) fn line(exchange: &CapturedExchange, secrets: &Secrets) -> Value {
         "replay_of": exchange.replay_of,
     });
     if kind == "grpc" {
-        // gRPC over HTTP/2: the path is `/package.Service/Method`.
+        // In gRPC over HTTP/2, the path is `/package.Service/Method`.
         line["grpc_method"] = request_head.path.path().trim_start_matches('/').into();
         line["grpc_status"] = exchange.grpc_status().into();
     }
     line
 }
 
-/// The full view of an exchange, with headers and bodies.
+/// Returns the full view of an exchange, with headers and bodies.
 pub(super) fn whole(exchange: &CapturedExchange, secrets: &Secrets) -> Value {
     let mut whole = line(exchange, secrets);
     if let Some(failure) = exchange.failure.get().and_then(|code| AgentFailure::of(code.as_bytes())) {
@@ -107,7 +107,7 @@ pub(super) fn plain(kept: &[u8]) -> Content {
     }
 }
 
-/// The value of a header as text.
+/// Returns the value of a header as text.
 pub(super) fn text(headers: &HeaderMap, name: &HeaderName) -> Option<String> {
     headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
 }
@@ -116,7 +116,7 @@ pub(super) fn content_type(headers: &HeaderMap) -> String {
     text(headers, &CONTENT_TYPE).unwrap_or_default()
 }
 
-/// The URL that the client used. The scheme comes from the node's `x-forwarded-proto`.
+/// Returns the URL that the client used. The scheme comes from the node's `x-forwarded-proto`.
 pub(super) fn url(exchange: &CapturedExchange, secrets: &Secrets) -> String {
     let request_head = &exchange.request_head;
     let proto = text(&request_head.headers, &HeaderName::from_static("x-forwarded-proto"));

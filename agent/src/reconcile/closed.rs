@@ -2,17 +2,18 @@
 
 use std::fmt;
 
-/// Why a discovered object is not served. It keeps its names from later listeners and from wildcards.
+/// Why a discovered object is not served. Such an object still keeps its names from later listeners and from wildcards.
 ///
-/// Its keys may be invalid, and it may have no endpoint or address.
+/// The object's keys may be invalid, and it may have no endpoint or address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Closed {
-    /// It is invalid, unhealthy or stale. Its requests get 503.
+    /// The object is invalid, unhealthy or stale. Its requests get 503.
     Unavailable(String),
-    /// It is expected back soon. It is not registered, so that nodes hold its requests for `proxy.endpoint_grace`.
+    /// The object is expected back soon. It is not registered, so that nodes hold its requests for
+    /// `proxy.endpoint_grace`.
     Restarting(String),
-    /// Its source has denied its endpoint and port. It is not registered, and keeps only its hosts.
+    /// The source has denied the object's endpoint and port. It is not registered, and keeps only its hosts.
     Denied(String),
 }
 

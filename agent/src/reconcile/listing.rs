@@ -22,7 +22,7 @@ pub enum Source {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listing {
-    /// An earlier one wins a conflict.
+    /// The listeners, of which an earlier one wins a conflict.
     pub listeners: Vec<Discovered>,
     /// The faults that close no whole listener, such as that of one replica or path.
     pub problems: Vec<Problem>,
@@ -34,22 +34,23 @@ pub struct Listing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Discovered {
-    /// What defines it, such as `container shop-web-1`.
+    /// The object that defines the listener, such as `container shop-web-1`.
     pub origin: String,
-    /// Its keys.
+    /// The listener's settings.
     pub config: ListenerConfig,
-    /// If not empty, the addresses that take turns in place of `config.addr`.
+    /// The addresses that take turns in place of `config.addr`, if there are any.
     pub replicas: Vec<SocketAddr>,
-    /// What its addresses are.
+    /// The kind of the listener's addresses.
     pub addressing: Addressing,
-    /// The values of `Host` that it serves.
+    /// The values of `Host` that the listener serves.
     pub host_rule: HostRule,
-    /// If not empty, the rules that route its requests in place of `config.addr`. Each backend has its own keys, of
+    /// The rules that route requests in place of `config.addr`, if there are any. Each backend has its own keys, of
     /// which the agent enforces `allow_ips` too.
     pub paths: Vec<PathRule<Arc<Discovered>>>,
-    /// Why its source does not serve it. One that turns out invalid or in conflict is [`Closed::Unavailable`] too.
+    /// Why the source does not serve the listener. A listener that turns out invalid or in conflict is
+    /// [`Closed::Unavailable`] too.
     pub closed: Option<Closed>,
-    /// The names that it has even against an earlier listener, because it had them before.
+    /// The names that the listener has even against an earlier listener, because it had them before.
     pub(crate) held: Vec<Claim>,
 }
 
@@ -57,11 +58,12 @@ pub struct Discovered {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Addressing {
-    /// Those of its replicas.
+    /// The addresses are those of the replicas.
     Direct,
-    /// A virtual IP, which picks a replica for each connection. So HTTP connections have a maximum age.
+    /// The address is a virtual IP, which picks a replica for each connection. HTTP connections therefore have a
+    /// maximum age.
     Virtual,
-    /// Unusable, since no replica is ready. New streams get 503.
+    /// The addresses are unusable, since no replica is ready. New streams get 503.
     Unready,
 }
 
@@ -69,11 +71,11 @@ pub enum Addressing {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Problem {
-    /// See [`Discovered::origin`].
+    /// The object that has the problem, as in [`Discovered::origin`].
     pub origin: String,
-    /// What is wrong. Bounded, and safe for a terminal.
+    /// What is wrong. The text is bounded, and safe for a terminal.
     pub reason: String,
-    /// What it means for the object.
+    /// What the problem means for the object.
     pub severity: Severity,
 }
 
@@ -81,11 +83,11 @@ pub struct Problem {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Severity {
-    /// It is closed until someone corrects it.
+    /// The object is closed until someone corrects it.
     Error,
-    /// It is published, but unlikely to work.
+    /// The object is published, but unlikely to work.
     Warning,
-    /// It gets no traffic for now, as while it starts.
+    /// The object gets no traffic for now, as while it starts.
     Info,
 }
 
@@ -95,15 +97,15 @@ pub enum Severity {
 pub enum Outcome {
     /// No node has responded yet.
     Pending,
-    /// A node has accepted it.
+    /// A node has accepted the listener.
     Published(Public),
-    /// The agent or a node has refused it, for this reason.
+    /// The agent or a node has refused the listener, for this reason.
     Refused(String),
-    /// A node has refused it, because a host under its domains selects another endpoint.
+    /// A node has refused the listener, because a host under its domains selects another endpoint.
     NeedsEndpoint {
         /// One of the listener's hosts.
         host: String,
-        /// The endpoint that can serve it.
+        /// The endpoint that can serve that host.
         endpoint: String,
         /// The node's message.
         reason: String,
@@ -111,7 +113,7 @@ pub enum Outcome {
 }
 
 impl Source {
-    /// Its key in `discovery`.
+    /// Returns the source's key in `discovery`.
     pub fn as_str(self) -> &'static str {
         match self {
             Source::Docker => "docker",
@@ -121,7 +123,7 @@ impl Source {
 }
 
 impl Listing {
-    /// Its problems, and the warnings about its listeners.
+    /// Returns the listing's problems, and the warnings about its listeners.
     pub(super) fn remarks(&self) -> impl Iterator<Item = Problem> {
         let backends =
             self.listeners.iter().flat_map(|found| &found.paths).filter_map(|rule| rule.backend.as_deref());
@@ -156,7 +158,7 @@ impl Discovered {
         matches!(self.closed, Some(Closed::Restarting(_)))
     }
 
-    /// The names that it asks for.
+    /// Returns the names that the listener asks for.
     pub(crate) fn claims(&self) -> Vec<Claim> {
         let mut claims = Claim::of(&self.config);
         if matches!(self.closed, Some(Closed::Denied(_))) {
@@ -165,7 +167,7 @@ impl Discovered {
         claims
     }
 
-    /// Its claim to an endpoint, without which it is not registered.
+    /// Returns the listener's claim to an endpoint, without which it is not registered.
     pub(crate) fn endpoint(&self) -> Option<Claim> {
         self.claims().into_iter().find(|claim| matches!(claim, Claim::Endpoint(_)))
     }
@@ -175,7 +177,8 @@ impl Discovered {
         Problem::with_severity(severity, &self.origin, reason)
     }
 
-    /// Other lists in labels have commas, but a password may contain one.
+    /// Warns if `basic_auth` looks like a list with commas. Other lists in labels have commas, but a password may
+    /// contain one.
     fn warning(&self) -> Option<Problem> {
         let mut lines = self.config.basic_auth.as_ref()?.expose().lines();
         let is_list = lines.any(|line| line.split(',').filter(|part| part.contains(':')).count() > 1);
@@ -183,10 +186,10 @@ impl Discovered {
         is_list.then(|| Problem::with_severity(Severity::Warning, &self.origin, reason))
     }
 
-    /// Validates it like a listener of the file, whose defaults it gets.
+    /// Validates the listener like one from the file, whose defaults it gets.
     ///
     /// # Errors
-    /// With the key and what is wrong with it.
+    /// Fails with the key and what is wrong with it.
     pub fn resolve(&self, defaults: &AgentConfig) -> Result<ResolvedListener, String> {
         let resolved = defaults.resolve_listener("", self.config.clone());
         let mut listener = resolved.map_err(|invalid| match invalid.key.trim_start_matches('.') {
@@ -209,7 +212,7 @@ impl Discovered {
 }
 
 impl Problem {
-    /// Creates a problem.
+    /// Creates a problem of [`Severity::Error`].
     pub fn new(origin: &str, reason: &str) -> Problem {
         Problem::with_severity(Severity::Error, origin, reason)
     }

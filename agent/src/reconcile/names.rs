@@ -1,5 +1,5 @@
-//! The owner of each endpoint, host and port. It is the first to claim it, whether that one is served or closed. So a
-//! fault in one object hands nothing to another.
+//! The owner of each endpoint, host and port. The first object to claim a name owns it, whether that object is served
+//! or closed, so a fault in one object hands nothing to another.
 
 use std::collections::HashMap;
 
@@ -7,7 +7,7 @@ use super::listing::Discovered;
 use crate::config::claim::{Claim, HostOwners};
 use crate::config::{AgentConfig, ListenerConfig, ResolvedListener, is_host};
 
-/// The owner of each claim; `None` for the agent's file.
+/// The owner of each claim, where `None` stands for the agent's file.
 pub(super) struct Names<'a>(HashMap<Claim, Option<&'a Discovered>>);
 
 impl<'a> Names<'a> {
@@ -38,7 +38,7 @@ impl<'a> Names<'a> {
         matches!(self.0.get(claim), Some(Some(owner)) if std::ptr::eq(*owner, found))
     }
 
-    /// The listener of an object that is valid and owns all its names, or else the reason to close it.
+    /// Returns the listener of an object that is valid and owns all its names, or else the reason to close it.
     pub(super) fn serve(
         &self,
         found: &Discovered,
@@ -67,7 +67,7 @@ impl<'a> Names<'a> {
         HostOwners(below.map(|claim| (claim.clone(), self.owns(found, claim))).collect())
     }
 
-    /// The listener that keeps a closed object's names on the nodes. There is none without an endpoint.
+    /// Returns the listener that keeps a closed object's names on the nodes. There is none without an endpoint.
     pub(super) fn close(&self, found: &Discovered, defaults: &AgentConfig) -> Option<ResolvedListener> {
         let config = &found.config;
         let claims = found.claims();
@@ -80,7 +80,7 @@ impl<'a> Names<'a> {
         let with_port = ListenerConfig { remote_port: config.remote_port.clone(), ..bare.clone() };
         let mut hosts = config.hosts.clone();
         hosts.retain(|host| is_host(host) && self.owns(found, &Claim::host(host)));
-        // With as many of its keys as are valid, so that its policy and open streams stay.
+        // The listener keeps as many of its keys as are valid, so that its policy and open streams stay.
         let mut closed = [config.clone(), with_port, bare].into_iter().find_map(|config| {
             defaults.resolve_closed(ListenerConfig { hosts: hosts.clone(), ..config }).ok()
         })?;

@@ -20,7 +20,7 @@ use crate::service::factory::ServiceFactory;
 /// Operators filter logs by target, so it does not follow the module's path.
 const LOG_TARGET: &str = "piko_agent::reconcile";
 
-/// Changes the listeners of an [`Agent`](crate::Agent), also while it runs. Cheap to clone.
+/// A handle that changes the listeners of an [`Agent`](crate::Agent), even while it runs. It is cheap to clone.
 ///
 /// An unchanged listener keeps its connections. A changed one is registered before its predecessor is unregistered.
 /// Requests in flight finish. TCP connections and upgrades to an address that is gone are closed after `grace_period`.
@@ -30,11 +30,14 @@ pub struct Reconciler(Arc<Mutex<State>>);
 struct State {
     registry: Registry,
     factory: ServiceFactory,
+    /// The configuration of each listener that the reconciler has put in the registry.
     applied: HashMap<EndpointId, ResolvedListener>,
+    /// The listeners of the configuration file.
     file: Vec<ResolvedListener>,
     /// The file's defaults for listeners.
     defaults: AgentConfig,
     sources: Sources,
+    /// Whether the first listeners of all sources have been decided. Once set, it stays set.
     has_discovered: bool,
 }
 
@@ -42,16 +45,16 @@ struct State {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ListenerChanges {
-    /// They had no listener.
+    /// The endpoints that had no listener before.
     pub added: Vec<EndpointId>,
-    /// Their listeners have other keys now.
+    /// The endpoints whose listeners have different settings.
     pub changed: Vec<EndpointId>,
-    /// They have no listener now.
+    /// The endpoints that no longer have a listener.
     pub removed: Vec<EndpointId>,
 }
 
 impl Reconciler {
-    /// `listeners` are those in `registry`.
+    /// Creates the reconciler. `listeners` must be the ones that `registry` holds.
     pub(crate) fn new(
         registry: Registry,
         factory: ServiceFactory,
@@ -74,16 +77,16 @@ impl Reconciler {
         })))
     }
 
-    /// Applies `listeners` and `endpoints`, with their defaults from `timeout`, `http_client` and `access_log`. It may
-    /// read TLS files. A listener that a node refuses is logged and retried.
+    /// Applies the `listeners` and `endpoints` of `config`, with their defaults from `timeout`, `http_client` and
+    /// `access_log`. It may read TLS files. A listener that a node refuses is logged and retried.
     ///
     /// # Errors
-    /// If a listener is invalid, or one of its files cannot be read. Nothing has changed then.
+    /// Fails, without changing anything, if a listener is invalid or one of its files cannot be read.
     pub fn reload(&self, config: &AgentConfig) -> Result<ListenerChanges, AgentError> {
         let file = config.resolve_all().map_err(AgentError::Config)?;
         let mut state = self.0.lock();
         let new: Vec<_> = file.iter().filter(|listener| is_new(&state.applied, listener)).cloned().collect();
-        // The only step that can fail.
+        // Nothing changes before this step, which is the last that can fail.
         let services = state.factory.all(&new)?;
         state.file = file;
         state.defaults = defaults(config);
@@ -95,7 +98,8 @@ impl Reconciler {
     pub fn update(&self, source: Source, listing: Listing) {
         let mut state = self.0.lock();
         if !state.sources.update(source, listing) {
-            return state.sources.export(&state.factory.metrics);
+            state.sources.export(&state.factory.metrics);
+            return;
         }
         let changes = state.apply(Vec::new());
         for (endpoints, change) in
@@ -141,7 +145,7 @@ impl Reconciler {
         has_discovered && !state.sources.is_stale()
     }
 
-    /// The state of each listener in the source's last update, in its order.
+    /// Returns the state of each listener of the source's last update, in the same order.
     #[doc(hidden)]
     pub fn outcomes(&self, source: Source) -> Vec<Outcome> {
         let state = self.0.lock();
@@ -153,12 +157,14 @@ impl Reconciler {
     }
 }
 
+/// Returns a configuration with only the settings that listeners inherit.
 fn defaults(config: &AgentConfig) -> AgentConfig {
     let access_log = config.access_log.clone();
     let http_client = config.http_client.clone();
     AgentConfig { timeout: config.timeout, access_log, http_client, ..AgentConfig::default() }
 }
 
+/// Whether a listener is missing from `applied`, or has different settings there.
 fn is_new(applied: &HashMap<EndpointId, ResolvedListener>, listener: &ResolvedListener) -> bool {
     applied.get(&listener.endpoint) != Some(listener)
 }
@@ -169,26 +175,15 @@ impl State {
         let from_file = new.len();
         let discovered = self.sources.merge(&self.file, &self.defaults, |listener| {
             if is_new(&self.applied, listener) {
-                new.push((
-                    self.factory.one(listener, None).map_err(|error| error.to_string())?,
-                    listener.clone(),
-                ));
+                let service = self.factory.one(listener, None).map_err(|error| error.to_string())?;
+                new.push((service, listener.clone()));
             }
             Ok(())
         });
-        let endpoints: HashSet<_> =
-            self.file.iter().chain(&discovered).map(|listener| &listener.endpoint).collect();
 
-        let mut changes = ListenerChanges::default();
-        changes.removed.extend(
-            self.applied
-                .extract_if(|endpoint, _| !endpoints.contains(endpoint))
-                .map(|(endpoint, _)| endpoint),
-        );
-        changes.removed.sort_unstable();
-        for entry in changes.removed.iter().filter_map(|endpoint| self.registry.get(endpoint.as_str())) {
-            entry.service.drain.set_scope(Scope::Addrs(Vec::new()));
-        }
+        let mut changes =
+            ListenerChanges { removed: self.remove_unwanted(&discovered), ..ListenerChanges::default() };
+
         let mut services = Vec::with_capacity(new.len());
         for (index, (mut service, listener)) in new.into_iter().enumerate() {
             let previous = self.registry.get(service.endpoint.as_str());
@@ -207,11 +202,28 @@ impl State {
             }
             self.applied.insert(listener.endpoint.clone(), listener);
         }
+
         self.registry.apply(&changes.removed, services);
         self.sources.export(&self.factory.metrics);
         changes
     }
 
+    /// Forgets the listeners that are neither in the file nor in `discovered`, and starts to drain their connections.
+    /// Returns their endpoints in sorted order.
+    fn remove_unwanted(&mut self, discovered: &[ResolvedListener]) -> Vec<EndpointId> {
+        let wanted: HashSet<_> =
+            self.file.iter().chain(discovered).map(|listener| &listener.endpoint).collect();
+        let unwanted = self.applied.extract_if(|endpoint, _| !wanted.contains(endpoint));
+        let mut removed: Vec<_> = unwanted.map(|(endpoint, _)| endpoint).collect();
+        removed.sort_unstable();
+
+        for entry in removed.iter().filter_map(|endpoint| self.registry.get(endpoint.as_str())) {
+            entry.service.drain.set_scope(Scope::Addrs(Vec::new()));
+        }
+        removed
+    }
+
+    /// Returns what the nodes have decided about an endpoint's listener.
     fn outcome(&self, endpoint: &EndpointId) -> Outcome {
         let Some(entry) = self.registry.get(endpoint.as_str()) else { return Outcome::Pending };
         let status = entry.status.borrow();

@@ -21,7 +21,7 @@ pub(crate) struct Sources(BTreeMap<Source, SourceState>);
 
 #[derive(Default)]
 struct SourceState {
-    /// `None` until the source has been read.
+    /// The latest listing, or `None` until the source has been read.
     listing: Option<Listing>,
     /// For each listener of the listing, its endpoint or why it is closed.
     results: Vec<Result<EndpointId, String>>,
@@ -29,7 +29,7 @@ struct SourceState {
     logged: BTreeSet<Problem>,
     /// Why the source is unreachable.
     error: Option<String>,
-    /// It has been unreachable for so long that its listeners are closed.
+    /// Whether the source has been unreachable for so long that its listeners are closed.
     is_stale: bool,
 }
 
@@ -46,8 +46,11 @@ impl Sources {
             self.unreachable(source, error);
         }
         let state = self.0.entry(source).or_default();
-        if listing.outage.is_none() && (state.error.take().is_some() || state.listing.is_none()) {
-            info!(target: LOG_TARGET, source = source.as_str(), "discovery: source connected");
+        if listing.outage.is_none() {
+            let was_unreachable = state.error.take().is_some();
+            if was_unreachable || state.listing.is_none() {
+                info!(target: LOG_TARGET, source = source.as_str(), "discovery: source connected");
+            }
         }
         state.is_stale = false;
         let previous = state.listing.replace(listing);
@@ -55,9 +58,14 @@ impl Sources {
     }
 
     pub(crate) fn unreachable(&mut self, source: Source, error: &str) {
-        if self.0.entry(source).or_default().error.replace(error.to_owned()).as_deref() != Some(error) {
-            warn!(target: LOG_TARGET, source = source.as_str(),
-                error, "discovery: source unreachable; its listeners stay for now"
+        let state = self.0.entry(source).or_default();
+        let previous = state.error.replace(error.to_owned());
+        if previous.as_deref() != Some(error) {
+            warn!(
+                target: LOG_TARGET,
+                source = source.as_str(),
+                error,
+                "discovery: source unreachable; its listeners stay for now"
             );
         }
     }
@@ -80,7 +88,7 @@ impl Sources {
         self.0.get(&source).map_or(&[], |state| &state.results)
     }
 
-    /// The endpoints of all sources, or `None` until each has been read.
+    /// Returns the endpoints of all sources, or `None` until each has been read.
     pub(crate) fn endpoints(&self) -> Option<impl Iterator<Item = &EndpointId>> {
         let is_read = self.0.values().all(|state| state.listing.is_some());
         is_read.then(|| self.0.values().flat_map(|state| state.results.iter().flatten()))
@@ -110,6 +118,7 @@ impl Sources {
             merged.push(listener);
             Ok(endpoint)
         };
+
         for (listing, (results, logged)) in listings.iter().zip(reports) {
             let mut problems: BTreeSet<_> = listing.remarks().collect();
             results.clear();
@@ -132,7 +141,9 @@ impl Sources {
             }
             *logged = problems;
         }
-        // Last, so that they take no room from a served one. Their reasons are in the log already.
+
+        // Closed listeners are added last, so that they take no room from a served one. Their reasons are in the log
+        // already.
         for listener in closed {
             let _ = add(listener);
         }
@@ -151,7 +162,8 @@ impl Sources {
     }
 }
 
-/// What an agent would do with these listings: the listeners that it serves, by origin, and the reasons for the rest.
+/// Returns what an agent would do with these listings: the listeners that it serves, by origin, and the reasons for the
+/// rest.
 pub fn dry_run(
     config: &AgentConfig,
     listings: &[Listing],
@@ -163,7 +175,9 @@ pub fn dry_run(
     for found in all {
         match names.serve(found, config) {
             Ok(listener) => served.push((printable(&found.origin), listener)),
-            Err(reason) => drop(problems.insert(found.problem(&reason))),
+            Err(reason) => {
+                problems.insert(found.problem(&reason));
+            }
         }
     }
     (served, problems)

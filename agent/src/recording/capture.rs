@@ -28,7 +28,7 @@ const UNREAD_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a failure waits for all of the body.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Handle to a request being recorded. Dropping it ends the exchange.
+/// A handle to a request being recorded. Dropping it ends the exchange.
 pub(crate) struct RecordedRequest {
     ring: Arc<Ring>,
     exchange: Arc<CapturedExchange>,
@@ -133,7 +133,7 @@ impl RecordedRequest {
         }
     }
 
-    /// It is boxed, because bodies are moved often.
+    /// Returns a tap for one of the bodies. The tap is boxed, because bodies are moved often.
     pub(crate) fn tap(&self, direction: Direction) -> Box<Tap> {
         Box::new(Tap { ring: self.ring.clone(), exchange: self.exchange.clone(), direction })
     }
@@ -147,7 +147,7 @@ impl Drop for RecordedRequest {
     }
 }
 
-/// Copies body data up to the per-body limit.
+/// A tap that copies body data up to the per-body limit.
 pub(crate) struct Tap {
     ring: Arc<Ring>,
     exchange: Arc<CapturedExchange>,
@@ -242,7 +242,7 @@ impl BodyTap for Tap {
 
 /// A request body that is recorded as it is read.
 pub(crate) struct TappedBody {
-    /// It is taken only by `drop`.
+    /// The body, which only `drop` takes out.
     inner: Option<Box<RequestBody>>,
     tap: Box<Tap>,
 }

@@ -13,12 +13,12 @@ use parking_lot::Mutex;
 use piko_tunnel::stream::receive::ReceiveError;
 use piko_wire::{grpc, headers};
 
-/// Estimated fixed memory overhead of an exchange, in bytes.
+/// The estimated fixed memory overhead of an exchange, in bytes.
 const EXCHANGE_OVERHEAD: usize = 1 << 10;
-/// Estimated memory overhead of one header, in bytes.
+/// The estimated memory overhead of one header, in bytes.
 const HEADER_OVERHEAD: usize = 100;
 
-/// Memory used by all exchanges. Each releases its share only when its memory is actually freed.
+/// The memory used by all exchanges. Each releases its share only when its memory is actually freed.
 #[derive(Debug, Default)]
 pub(crate) struct UsedBytes(AtomicUsize);
 
@@ -65,7 +65,7 @@ pub(crate) struct CapturedExchange {
     pub(crate) response_head: OnceLock<ResponseHead>,
     /// The error code, if the agent generated the response or the client went away.
     pub(crate) failure: OnceLock<&'static str>,
-    /// The remedy for that error.
+    /// The hint for the error in `failure`.
     pub(crate) hint: OnceLock<&'static str>,
     /// The rest of the request body, between the service's failure and the response.
     pub(crate) unread: Mutex<Option<Box<RequestBody>>>,
@@ -74,9 +74,9 @@ pub(crate) struct CapturedExchange {
     pub(crate) down: Recording,
     /// The exchange that this one replays.
     pub(crate) replay_of: Option<u64>,
-    /// Duration in microseconds; 0 while in flight.
+    /// The duration in microseconds, or 0 while in flight.
     duration: AtomicU64,
-    /// Set once evicted from the ring. Nothing more is recorded then.
+    /// Whether the exchange has been evicted from the ring. Nothing more is recorded then.
     evicted: AtomicBool,
     used: Arc<UsedBytes>,
     head_bytes: AtomicUsize,
@@ -86,7 +86,7 @@ pub(crate) struct CapturedExchange {
 #[derive(Default)]
 pub(crate) struct Recording {
     pub(crate) kept: Mutex<Vec<u8>>,
-    /// Total bytes transferred.
+    /// The total number of bytes transferred.
     pub(crate) size: AtomicU64,
     /// Whether the recording lacks a part of the body.
     pub(crate) truncated: AtomicBool,
@@ -145,7 +145,7 @@ impl CapturedExchange {
         let _ = self.duration.compare_exchange(0, micros.max(1), Relaxed, Relaxed);
     }
 
-    /// The duration, once the exchange has ended.
+    /// Returns the duration, once the exchange has ended.
     pub(crate) fn duration(&self) -> Option<Duration> {
         match self.duration.load(Relaxed) {
             0 => None,
@@ -173,7 +173,7 @@ impl CapturedExchange {
         self.evicted.load(Relaxed)
     }
 
-    /// The gRPC status, from the trailers or from the headers of a trailers-only response.
+    /// Returns the gRPC status, from the trailers or from the headers of a trailers-only response.
     pub(crate) fn grpc_status(&self) -> Option<&str> {
         let response_head = self.response_head.get().map(|response_head| &response_head.headers);
         let status =
@@ -186,7 +186,7 @@ impl CapturedExchange {
         self.failure.get().is_some() || self.grpc_status().is_some_and(|status| status != "0")
     }
 
-    /// The protocol: `http`, `grpc`, `sse`, `websocket`, or the name of another upgrade protocol.
+    /// Returns the protocol: `http`, `grpc`, `sse`, `websocket`, or the name of another upgrade protocol.
     pub(crate) fn kind(&self) -> String {
         let switched = self.status() == Some(StatusCode::SWITCHING_PROTOCOLS);
         match (&self.request_head.upgrade, self.response_head.get()) {

@@ -31,7 +31,7 @@ const SECRET_PARAMETERS: [&str; 14] = [
     "xgoogsignature",
 ];
 
-/// Maximum nesting of percent-encoded URLs. A value that is nested deeper is redacted entirely.
+/// The maximum nesting of percent-encoded URLs. A value that is nested deeper is redacted entirely.
 const MAX_ENCODED: usize = 4;
 
 /// The redaction policy for headers and query parameters.
@@ -62,7 +62,7 @@ impl Secrets {
         self.redact(name, &String::from_utf8_lossy(value.as_bytes()))
     }
 
-    /// Like [`Secrets::field`], but keeps bytes that are not UTF-8.
+    /// Returns the redacted value like [`Secrets::field`], but keeps bytes that are not UTF-8.
     pub(crate) fn field_bytes(&self, name: &str, value: &HeaderValue) -> Vec<u8> {
         // Latin-1 maps each byte to one character and back, and redaction only adds ASCII.
         let latin1: String = value.as_bytes().iter().copied().map(char::from).collect();

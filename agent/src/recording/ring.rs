@@ -15,24 +15,24 @@ use super::exchange::{CapturedExchange, RequestHead, UsedBytes};
 use super::redact::Secrets;
 use crate::config::InspectConfig;
 
-/// Maximum number of exchanges. A longer list would be slow to read and of little use.
+/// The maximum number of exchanges. A longer list would be slow to read and of little use.
 const MAX_EXCHANGES: usize = 2000;
 
 /// The exchanges of an agent.
 pub(crate) struct Ring {
     kept: Mutex<VecDeque<Arc<CapturedExchange>>>,
     used: Arc<UsedBytes>,
-    /// Memory limit in bytes.
+    /// The memory limit in bytes.
     limit: usize,
     pub(crate) max_body: usize,
     pub(crate) secrets: Secrets,
     ids: AtomicU64,
-    /// Number of exchanges that were not recorded because the ring was locked or full.
+    /// The number of exchanges that were not recorded because the ring was locked or full.
     lost: AtomicU64,
-    /// Incremented on every change, for long polling.
+    /// A counter that is incremented on every change, for long polling.
     version: AtomicU64,
     changed: Notify,
-    /// Serializes queries, since each may copy all recorded data.
+    /// The lock that serializes queries, since each may copy all recorded data.
     pub(crate) query_lock: Arc<AsyncMutex<()>>,
 }
 
@@ -134,13 +134,13 @@ impl Ring {
         self.version.load(Relaxed)
     }
 
-    /// Signals a change. Costs two atomic updates if there are no waiters.
+    /// Signals a change. It costs two atomic updates if there are no waiters.
     pub(crate) fn notify_change(&self) {
         self.version.fetch_add(1, Relaxed);
         self.changed.notify_waiters();
     }
 
-    /// Waits until the version differs from `seen`.
+    /// Waits until the version differs from `recorded`.
     pub(crate) async fn wait_for_change(&self, recorded: u64) {
         loop {
             // Register before checking, or a change between the check and the wait would be missed.

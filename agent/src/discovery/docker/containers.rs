@@ -39,7 +39,7 @@ pub(super) struct Container {
     names: Option<Vec<String>>,
     created: i64,
     state: String,
-    /// Such as `Up 2 minutes (healthy)`.
+    /// The status as text, such as `Up 2 minutes (healthy)`.
     pub(super) status: String,
     labels: Option<BTreeMap<String, String>>,
     ports: Option<Vec<Port>>,
@@ -47,7 +47,7 @@ pub(super) struct Container {
     network_settings: Option<NetworkSettings>,
     #[serde(skip)]
     pub(super) details: Option<Details>,
-    /// When it got its stop signal.
+    /// When the container got its stop signal.
     #[serde(skip)]
     pub(super) signaled_at: Option<Instant>,
 }
@@ -63,7 +63,8 @@ pub(super) struct Details {
 #[derive(Clone, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Config {
-    /// By names such as `80/tcp`. The list lacks them on Podman, and on an internal network.
+    /// The exposed ports, by names such as `80/tcp`. The list of containers lacks them on Podman, and on an internal
+    /// network.
     exposed_ports: Option<BTreeMap<String, IgnoredAny>>,
     stop_signal: Option<String>,
     stop_timeout: Option<i64>,
@@ -131,7 +132,7 @@ impl Container {
         self.labels.as_ref()?.get(name).map(String::as_str)
     }
 
-    /// Sorts the oldest first.
+    /// Returns a key that sorts the oldest container first.
     pub(super) fn age(&self) -> (i64, &str) {
         (self.created, &self.id)
     }
@@ -140,26 +141,26 @@ impl Container {
         self.label(COMPOSE_PROJECT)
     }
 
-    /// What it has in common with its replacement: its Compose service, or else its name.
+    /// Returns what the container has in common with its replacement: its Compose service, or else its name.
     pub(super) fn service(&self) -> &str {
         self.label(COMPOSE_SERVICE).unwrap_or(self.name())
     }
 
-    /// The labels that its replicas and standbys have too.
+    /// Returns the labels that the container's replicas and standbys have too.
     pub(super) fn shared_labels(&self) -> BTreeMap<String, String> {
         let labels =
             self.labels.iter().flatten().filter(|(name, _)| is_for_piko(name) && *name != "piko.priority");
         labels.map(|(name, value)| (name.clone(), value.trim().to_owned())).collect()
     }
 
-    /// Whether it claims names.
+    /// Whether the container claims names.
     pub(super) fn is_service(&self) -> bool {
         matches!(self.state.as_str(), "running" | "paused" | "restarting" | "stopping")
             && self.label(COMPOSE_ONE_OFF) != Some("True")
             && self.labels.iter().flatten().any(|(name, _)| is_for_piko(name))
     }
 
-    /// Whether the signal of this number stops it. Others make a server reload, or reopen its logs.
+    /// Whether the signal of this number stops the container. Other signals make a server reload, or reopen its logs.
     pub(super) fn stops_at(&self, signal: &str) -> bool {
         let own = self.details.as_ref().and_then(|details| details.config.stop_signal.as_deref());
         let own = own.filter(|own| !own.is_empty()).unwrap_or("TERM").to_ascii_uppercase();
@@ -167,7 +168,7 @@ impl Container {
             || SIGNALS.contains(&(own.trim_start_matches("SIG"), signal))
     }
 
-    /// Why it gets no traffic.
+    /// Returns why the container gets no traffic, or `None` if it is ready.
     fn unready(&self) -> Option<Closed> {
         match self.state.as_str() {
             "paused" => Some(Closed::Unavailable("is paused".into())),
@@ -185,7 +186,7 @@ impl Container {
         }
     }
 
-    /// Its listener, which is closed unless it is valid and ready.
+    /// Returns the container's listener, which is closed unless it is valid and ready.
     pub(super) fn translate(
         &self,
         all: &[Container],
@@ -217,7 +218,7 @@ impl Container {
         let Some(address) = self.address(all, labels.get("network"), default_network)? else {
             return close(Closed::Restarting("has no address; connect it to a network of the agent".into()));
         };
-        // Not closed, since a router may lead there.
+        // The listener is not closed, since a router may lead to that network.
         if !is_shared(address) {
             let reason =
                 format!("the agent is not on its network, {}; connect both to one network", address.trunc());
@@ -268,7 +269,7 @@ impl Container {
         }
     }
 
-    /// `None` while the container has no address, as when it is stopping.
+    /// Returns the container's address, or `None` while it has none, as when it is stopping.
     fn address(
         &self,
         all: &[Container],

@@ -19,13 +19,13 @@ use tokio_util::task::AbortOnDropHandle;
 use super::containers::{Container, Details};
 use crate::config::Address;
 
-/// Maximum size of the list, in bytes. A container takes about 2 KiB.
+/// The maximum size of the list, in bytes. A container takes about 2 KiB.
 const MAX_LIST: usize = 32 << 20;
-/// Time limit for the list, and for the head of the event stream.
+/// The time limit for the list, and for the head of the event stream.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Time limit for an inspection, which waits for the lock of a container that may be stuck.
+/// The time limit for an inspection, which waits for the lock of a container that may be stuck.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum size of an event, in bytes. It has the container's labels.
+/// The maximum size of an event, in bytes. An event includes the container's labels.
 const MAX_EVENT: usize = 1 << 20;
 /// The events that can change a listener. Health checks cause a steady stream of others. `died` is Podman's.
 const EVENT_FILTERS: &str = r#"{"type":["container","network"],
@@ -115,7 +115,7 @@ impl<'a> Engine<'a> {
                 self.get(if with_stopped { "/containers/json?all=1" } else { "/containers/json" }).await?;
             let mut all: Vec<Container> = response.json().await?;
             if response.headers.contains_key("libpod-api-version") {
-                // In this order, so that no container escapes both as its health changes.
+                // The queries are in this order, so that no container escapes both as its health changes.
                 self.add_health(&mut all, "starting").await?;
                 self.add_health(&mut all, "unhealthy").await?;
             }
@@ -124,7 +124,7 @@ impl<'a> Engine<'a> {
         timeout(TIMEOUT, list).await.unwrap_or(Err(EngineError::Timeout))
     }
 
-    /// Podman's list shows health only through its filter.
+    /// Marks the containers that have this health. Podman's list shows health only through its filter.
     async fn add_health(&self, all: &mut [Container], health: &str) -> Result<(), EngineError> {
         let filters = format!(r#"{{"health":["{health}"]}}"#);
         let target = format!("/containers/json?filters={}", utf8_percent_encode(&filters, NON_ALPHANUMERIC));
@@ -135,7 +135,8 @@ impl<'a> Engine<'a> {
         Ok(())
     }
 
-    /// `None` if another attempt may succeed. A socket proxy need not allow the call.
+    /// Returns a container's details, or `None` if another attempt may succeed. A socket proxy need not allow the call,
+    /// in which case the details are empty.
     pub(super) async fn inspect(&self, id: &str) -> Option<Details> {
         // An ID has 64 digits.
         let id = utf8_percent_encode(id.get(..id.len().min(64))?, NON_ALPHANUMERIC);

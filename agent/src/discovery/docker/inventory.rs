@@ -12,7 +12,7 @@ use crate::reconcile::listing::Listing;
 
 /// A container that outlives its stop signal for this long, and for its own stop timeout, has ignored it.
 const MAX_STOP: Duration = Duration::from_secs(30);
-/// The time that one listing may spend on inspection. The next continues.
+/// The time that one listing may spend on inspection. The next listing continues where it stopped.
 const INSPECTION_BUDGET: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl Inventory {
         is_stop
     }
 
-    /// For a gap in the events, in which a container may have started again.
+    /// Forgets the stop signals after a gap in the events, in which a container may have started again.
     pub(super) fn forget_signals(&mut self) {
         for container in &mut self.containers {
             container.signaled_at = None;

@@ -1,4 +1,7 @@
 //! Listeners from the labels of Docker containers.
+//!
+//! Start with `watch.rs`, which follows the engine (`engine.rs`) and keeps its containers in `inventory.rs`.
+//! `services.rs` groups them into services, and `containers.rs` translates each into a listener.
 
 mod containers;
 mod engine;

@@ -10,7 +10,8 @@ use crate::discovery::{Claim, Closed, Discovered, Listing, Problem, Severity, Sy
 
 /// How long a Compose service keeps its names without a container, as between `down` and `up`.
 const COMPOSE_HOLD: Duration = Duration::from_secs(30);
-/// The same for another container. Enough for a restart, and short because its successor may have another name.
+/// How long a container outside Compose keeps its names. It is enough for a restart, and short because the container's
+/// successor may have another name.
 const HOLD: Duration = Duration::from_secs(5);
 
 /// The services of the last listing.
@@ -21,7 +22,7 @@ pub(super) struct Services(Vec<Service>);
 struct Service {
     project: Option<String>,
     labels: BTreeMap<String, String>,
-    /// See [`Container::service`].
+    /// The names of the members, as [`Container::service`] returns them.
     members: BTreeSet<String>,
     found: Discovered,
     is_running: bool,
@@ -76,7 +77,7 @@ impl Services {
         });
         if let Some(heir) = heir {
             if heir.project.is_some() && heir.labels == previous.labels {
-                // Those that are being recreated stay members.
+                // Containers that are being recreated stay members.
                 for container in
                     all.iter().filter(|own| own.project() == heir.project.as_deref() && own.is_service())
                 {
@@ -84,7 +85,8 @@ impl Services {
                 }
                 heir.members.append(&mut previous.members);
             }
-            return heir.take_over(previous.found.held);
+            heir.take_over(previous.found.held);
+            return;
         }
         let is_member = |container: &Container| {
             container.project() == previous.project.as_deref()
@@ -129,7 +131,7 @@ impl Services {
 }
 
 impl Service {
-    /// The ready containers with the lowest `priority` are its replicas.
+    /// Builds a service from a group of containers. The ready containers with the lowest `priority` are its replicas.
     fn new(group: &[&Container], all: &[Container], network: &str, problems: &mut Vec<Problem>) -> Service {
         let mut each: Vec<_> =
             group.iter().map(|container| container.translate(all, network, problems)).collect();
@@ -157,7 +159,8 @@ impl Service {
         }
     }
 
-    /// Takes the names that it still claims. With a misspelled label, it may have meant all of them.
+    /// Takes over those of its predecessor's names that the service still claims. With a misspelled label, it may have
+    /// meant all of them.
     fn take_over(&mut self, held: Vec<Claim>) {
         let config = &mut self.found.config;
         if Syntax::DOCKER.parse(&self.labels).is_err() {

@@ -20,7 +20,7 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 const RECHECK: Duration = Duration::from_millis(500);
 /// The time between listings without events, in case a proxy has silently dropped the stream.
 const RESYNC: Duration = Duration::from_secs(10);
-/// With less, addresses would expire between two listings.
+/// The minimum of `stale_after`. With less, addresses would expire between two listings.
 const MIN_STALE_AFTER: Duration = Duration::from_secs(1);
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
@@ -36,7 +36,7 @@ impl Docker {
     /// Creates the source, without connecting.
     ///
     /// # Errors
-    /// If `host` is invalid.
+    /// Fails if `host` is invalid.
     pub fn new(config: &DockerConfig) -> Result<Docker, Invalid> {
         let stale_after =
             config.stale_after.limit().map_or(Duration::MAX, |limit| limit.max(MIN_STALE_AFTER));
@@ -46,7 +46,7 @@ impl Docker {
     /// Lists the containers once.
     ///
     /// # Errors
-    /// If the engine is unreachable, or refuses a call.
+    /// Fails if the engine is unreachable, or refuses a call.
     pub async fn list(&self) -> Result<Listing, String> {
         let mut inventory = Inventory::default();
         let describe = |error: EngineError| format!("{}: {error}", self.address);
@@ -72,7 +72,7 @@ impl Docker {
                 let reason =
                     "its address is stale: the engine is unreachable for discovery.docker.stale_after";
                 reconciler.expire(Source::Docker, reason);
-                // Cannot fail: the caller has the sender.
+                // This cannot fail, because the caller holds the sender.
                 let _ = contacts.changed().await;
             }
         }
@@ -104,7 +104,7 @@ impl Docker {
         inventory: &mut Inventory,
         contact: &watch::Sender<Instant>,
     ) -> Result<Infallible, EngineError> {
-        // Subscribes first, so that no change falls between the list and the stream.
+        // The subscription comes first, so that no change falls between the list and the stream.
         let (engine, mut events) = Engine::open(&self.address).await?;
         let mut had_event = true;
         loop {
@@ -117,7 +117,7 @@ impl Docker {
             while Instant::now() < deadline
                 && let Ok(more) = timeout_at(deadline, events.more()).await
             {
-                // Also at the end of the stream, which has reported every change until now.
+                // The end of the stream counts as contact too, since the stream has reported every change until then.
                 contact.send_replace(Instant::now());
                 for event in more? {
                     if inventory.on_event(&event) {

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{Scope, is_guard, items};
 
-/// `path` is a label's name after its prefix, in lowercase. `labels` are all of the container's.
+/// Whether a label may restrict access. `path` is the label's name after its prefix, in lowercase. `labels` are all of
+/// the container's.
 pub(super) fn restricts(path: &[&str], value: &str, labels: &BTreeMap<String, String>) -> bool {
     if path.is_empty() {
         let hosts = items(value).into_iter().map(|site| site.rsplit("://").next().unwrap_or(site));

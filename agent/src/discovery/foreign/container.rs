@@ -6,7 +6,7 @@ use super::traefik::Traefik;
 use super::{Scope, caddy, is_controller, is_guard};
 use crate::discovery::labels::is_for_piko;
 
-/// The name of the first label that may restrict access.
+/// Returns the name of the first label that may restrict access.
 pub(in crate::discovery) fn find_guard(labels: &BTreeMap<String, String>) -> Option<&str> {
     let traefik = Traefik::new(labels);
     let (name, _) = labels.iter().filter(|(name, _)| !is_for_piko(name)).find(|(name, value)| {

@@ -19,7 +19,7 @@ const GUARDS: &str = "auth whitelist white-list allowlist allow-list blacklist d
 const CONTROLLER_GUARDS: &str = "allow deny block access acl waf security protect firewall polic plugin filter \
     predicate condition limit-r limit-conn rate-limit ratelimit client-c client_c verify-client tls.options methods \
     headers. backend-config config-backend modules internal csrf";
-/// Parts of names that contain one of those, and restrict nothing.
+/// Parts of names that look like a guard's, but restrict nothing.
 const HARMLESS: &str = "cors allow-http access-log ssl-policy negotiation-policy";
 /// Parts of the names that a controller reads for a route, and that are known to be no guard. Any other may be one.
 const TUNING: &str = "timeout size buffer keepalive keep-alive retr next-upstream max-fails affinity sticky \
@@ -75,7 +75,7 @@ pub fn has_any(text: &str, parts: &str) -> bool {
     parts.split(' ').any(|part| text.contains(part))
 }
 
-/// The items of a list with commas or spaces.
+/// Returns the items of a list with commas or spaces.
 pub fn items(list: &str) -> BTreeSet<&str> {
     list.split([',', ' ', '\n']).filter(|item| !item.is_empty()).collect()
 }

@@ -9,7 +9,8 @@ const MIDDLEWARES: &str = "traefik.http.middlewares.";
 const MAX_CHAIN_DEPTH: usize = 3;
 
 pub(super) struct Traefik<'a> {
-    /// The middlewares that these labels define, and that restrict nothing. Another's name does not tell what it does.
+    /// The middlewares that these labels define, and that restrict nothing. The name of any other middleware does not
+    /// tell what it does.
     harmless: HashSet<&'a str>,
 }
 
@@ -51,7 +52,7 @@ impl<'a> Traefik<'a> {
             .all(|name| self.harmless.contains(name.strip_suffix("@docker").unwrap_or(name)))
     }
 
-    /// `path` is a label's name after `traefik.`, in lowercase.
+    /// Whether a label may restrict access. `path` is the label's name after `traefik.`, in lowercase.
     pub(super) fn restricts(&self, path: &[&str], value: &str) -> bool {
         match path {
             ["http", "routers" | "services", _, key] if key.split('[').next() == Some("middlewares") => {
@@ -83,7 +84,7 @@ fn matches_whole_hosts(rule: &str) -> bool {
     let rule = rule.to_ascii_lowercase().replace(char::is_whitespace, "").replace('"', "`");
     let is_host = |matcher: &str| matcher.is_empty() || matcher.starts_with("host");
     if !rule.contains(['`', '(']) {
-        // Version 1: `Host:a,b;Method:GET`.
+        // Version 1 writes rules like `Host:a,b;Method:GET`.
         return rule.split(';').all(|matcher| is_host(matcher) || matcher == "pathprefix:/");
     }
     let rule = rule.replace("pathprefix(`/`)", "");
