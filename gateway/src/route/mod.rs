@@ -1,6 +1,18 @@
 //! Upstream selection for requests, with a grace period for agents that are reconnecting.
+//!
+//! Start with [`dispatch`], the retry loop. For each attempt it calls [`Router::select`], opens a stream through
+//! [`transport`], and lets [`retry`] decide whether a failure allows another attempt.
+//!
+//! - [`registry`] holds this node's [`upstream`]s, and `links` holds its links to other nodes. Each leads to a
+//!   [`target`], which may have additional [`lane`]s.
+//! - `select` waits out the grace period, and `pick` makes one immediate choice.
+//! - `claimed`, `chosen`, `priority` and [`distance`] narrow the candidates. `p2c` then balances among the rest, by
+//!   `weight` and load or by the ring in [`affinity`].
+//! - `in_flight` counts a request and reports its outcome to [`outlier`] detection. [`limiter`] sheds excess load.
+//! - `availability` finds out what else could serve a request, and [`explain`] lists every candidate for operators.
 
 pub(crate) mod affinity;
+mod availability;
 mod changes;
 mod chosen;
 mod claimed;
@@ -22,6 +34,7 @@ pub(crate) mod registry;
 mod remote_retry;
 pub(crate) mod retry;
 pub(crate) mod roster;
+mod select;
 mod startup;
 pub(crate) mod state;
 pub(crate) mod subrequest;
@@ -38,21 +51,16 @@ use std::time::Duration;
 use piko_cluster::Load;
 use piko_policy::Liveness;
 use piko_policy::share::Tenant;
-use piko_tunnel::boxed::boxed;
 use piko_wire::{EndpointKey, NodeId, Protocol, RouteId};
-use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::{RemoteNode, RemoteRoute, Table};
+use crate::cluster::{RemoteNode, Table};
 use crate::names::ClaimedName;
 use affinity::{Key, Rings};
-use changes::RoutingChanges;
-use dispatch::Attempts;
 pub(crate) use in_flight::{Exclusion, InFlight};
 pub(crate) use links::Entry;
 pub(crate) use links::Links;
 use outlier::OutlierConfig;
 use owners::OwnerChanges;
-use piko_policy::Failure;
 use preference::{AgentPreference, ChosenAgent};
 use recent::Recent;
 pub(crate) use registry::Registry;
@@ -119,15 +127,6 @@ impl<'a> Criteria<'a> {
             _ => &[],
         }
     }
-}
-
-/// The places where another upstream could take a request.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Alternatives {
-    /// An agent of this node could take the request.
-    pub local: bool,
-    /// An agent of another node could take the request, over a healthy link.
-    pub remote: bool,
 }
 
 impl Router {
@@ -200,68 +199,6 @@ impl Router {
             || self.table.remote(&route).is_some_and(|all| all.iter().any(|peer| peer.listed.duplicates > 0))
     }
 
-    /// Selects an upstream for the route and counts the request as in flight there.
-    ///
-    /// Waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
-    /// requests, or if this node has only just started.
-    pub(crate) async fn select(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
-        if let Some(chosen) = criteria.chosen() {
-            let selected = boxed(|| self.select_chosen(route, criteria, chosen)).await;
-            if self.owners.has_changed(&route.endpoint, criteria.generation) {
-                return None;
-            }
-            if selected.is_some() || chosen.is_strict {
-                return selected;
-            }
-        }
-
-        let selected = self
-            .pick_or_wait(
-                route,
-                criteria.claim(),
-                || self.expects_upstream(route, criteria),
-                || self.pick(route, criteria),
-                || self.is_full(route, criteria) || self.owners.is_closed(&route.endpoint),
-            )
-            .await?;
-        if self.owners.has_changed(&route.endpoint, criteria.generation) {
-            return None;
-        }
-        Some(selected)
-    }
-
-    /// Returns whether an upstream may be about to appear, even if the endpoint has had none recently.
-    fn expects_upstream(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
-        if !self.has_joined() || self.startup.is_active() {
-            return true;
-        }
-        // The listener of a claim may be reconnecting, although its endpoint has had others throughout.
-        criteria.claim().is_some() && self.exists(route)
-    }
-
-    /// Runs `pick` until it finds an upstream, the grace period ends or `give_up` returns true. If `always_wait`
-    /// returns true, it waits even if the endpoint had no upstream recently.
-    async fn pick_or_wait(
-        &self,
-        route: &RouteId,
-        claim: Option<&ClaimedName>,
-        always_wait: impl Fn() -> bool,
-        pick: impl Fn() -> Option<InFlight>,
-        give_up: impl Fn() -> bool,
-    ) -> Option<InFlight> {
-        if let Some(upstream) = pick() {
-            self.recent.touch(route);
-            return Some(upstream);
-        }
-
-        let may_appear = always_wait() || self.had_upstream_recently(route);
-        if self.grace.is_zero() || !may_appear {
-            return None;
-        }
-        // The box keeps the future small for the vast majority of requests, which never wait.
-        Box::pin(self.wait(route, claim, pick, give_up)).await
-    }
-
     /// Returns whether the endpoint had an upstream recently, judging by its last request or, if it was idle, by when
     /// its last listener disconnected.
     fn had_upstream_recently(&self, route: &RouteId) -> bool {
@@ -270,120 +207,9 @@ impl Router {
         self.recent.contains(route) || left_recently()
     }
 
-    /// Reruns `pick` after each routing change during the grace period.
-    async fn wait(
-        &self,
-        route: &RouteId,
-        claim: Option<&ClaimedName>,
-        pick: impl Fn() -> Option<InFlight>,
-        give_up: impl Fn() -> bool,
-    ) -> Option<InFlight> {
-        let deadline = Instant::now() + self.grace;
-        // Subscribe before picking again, so that no change in between is missed.
-        let mut changes = self.subscribe();
-        loop {
-            if let Some(claim) = claim {
-                self.refresh_claimants(route, claim).await;
-            }
-            if let Some(upstream) = pick() {
-                self.recent.touch(route);
-                return Some(upstream);
-            }
-            if give_up() {
-                return None;
-            }
-            timeout_at(deadline, changes.next()).await.ok()?;
-        }
-    }
-
-    fn subscribe(&self) -> RoutingChanges {
-        RoutingChanges {
-            local: self.registry.subscribe(),
-            remote: self.table.subscribe_changes(),
-            links: self.links.subscribe(),
-        }
-    }
-
-    /// Returns why [`Router::select`] found no upstream. [`Failure::NoUpstream`] comes with the time since the endpoint
-    /// lost its last listener, if it has none left.
-    ///
-    /// Listeners of another protocol are never a fallback: raw bytes would bypass all HTTP processing, or a TCP
-    /// service would receive HTTP requests.
-    pub(crate) fn no_upstream_reason(
-        &self,
-        route: &RouteId,
-        attempts: &Attempts,
-    ) -> (Failure, Option<Duration>) {
-        let excluded = &attempts.excluded;
-        let claim = attempts.claim();
-        if self.has_full_tunnel(route, claim, excluded) {
-            return (Failure::TunnelOverloaded, None);
-        }
-        if self.has_full_link(route, claim, excluded) {
-            return (Failure::LinkOverloaded, None);
-        }
-        if !excluded.is_empty() {
-            return (Failure::Unreachable, None);
-        }
-        if self.remote(route, claim).is_some() || self.table.is_unreachable(route) {
-            return (Failure::NodeUnreachable, None);
-        }
-        if claim.is_some() && self.exists(route) {
-            return (Failure::NoUpstream, None);
-        }
-
-        let has_other_protocol =
-            RouteId::all(&route.endpoint).iter().any(|other| other != route && self.exists(other));
-        if has_other_protocol {
-            let failure = match route.protocol {
-                Protocol::Tcp => Failure::NotTcp,
-                Protocol::Http => Failure::NotHttp,
-            };
-            return (failure, None);
-        }
-
-        match self.gone_for(&route.endpoint) {
-            Some(gone) => (Failure::NoUpstream, Some(gone)),
-            None => (Failure::EndpointUnknown, None),
-        }
-    }
-
     /// Returns whether one of the route's listeners on this node checks a password.
     pub(crate) fn checks_password(&self, route: &RouteId) -> bool {
         self.registry.lookup(route).is_some_and(|all| all.iter().any(|upstream| upstream.has_basic_auth()))
-    }
-
-    /// Fails if the endpoint has listeners, but none for this protocol.
-    pub(crate) fn check_protocol(&self, route: &RouteId) -> Result<(), Failure> {
-        match self.no_upstream_reason(route, &Attempts::default()) {
-            (failure @ (Failure::NotTcp | Failure::NotHttp), _) if !self.exists(route) => Err(failure),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns whether an otherwise eligible tunnel or link is at its request limit. Requests do not wait for one to
-    /// free up, because the concurrency limits in front of it ([`crate::config::LimitsConfig`]) already have a queue.
-    fn is_full(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
-        self.has_full_tunnel(route, criteria.claim(), criteria.excluded)
-            || self.has_full_link(route, criteria.claim(), criteria.excluded)
-    }
-
-    fn has_full_tunnel(&self, route: &RouteId, claim: Option<&ClaimedName>, excluded: &[Exclusion]) -> bool {
-        let is_full = |target: &Target| target.is_full() && is_eligible(excluded, target, None);
-        self.local(route, claim).is_some_and(|all| all.iter().any(|upstream| is_full(&upstream.target)))
-    }
-
-    /// Returns whether the path to a node with upstreams is full, or the tenant has used up its share of it.
-    fn has_full_link(&self, route: &RouteId, claim: Option<&ClaimedName>, excluded: &[Exclusion]) -> bool {
-        let Some(remote) = self.remote(route, claim) else { return false };
-        let tenant = self.tenancy.share_of(&route.endpoint.tenant);
-        remote.iter().any(|peer| match self.path_to(&peer.node, excluded) {
-            Some(path) => !path.target.has_share(tenant),
-            None => self
-                .links
-                .target(&peer.node)
-                .is_some_and(|link| link.is_full() && is_eligible(excluded, &link, None)),
-        })
     }
 
     /// Returns the time since the last listener of the endpoint, or of a wildcard that covers it, disconnected. Returns
@@ -410,99 +236,6 @@ impl Router {
     /// Replaces the outlier detection settings.
     pub(crate) fn set_rules(&self, rules: OutlierConfig) {
         self.registry.set_rules(rules);
-    }
-
-    /// Reports where there are upstreams that are neither excluded nor suspect, and that the request may go to.
-    pub(crate) fn alternatives(&self, route: &RouteId, attempts: &Attempts) -> Alternatives {
-        let excluded = &attempts.excluded;
-        let required = attempts.preference.as_ref().and_then(|preference| preference.required());
-        let available = |target: &Target| {
-            is_available(excluded, target, None)
-                && !target.is_suspect()
-                && required.is_none_or(|key| target.kind().agent_key() == Some(key))
-        };
-        let is_reachable = |peer: &RemoteRoute| {
-            let has_path = self.path_to(&peer.node, excluded).is_some_and(|path| {
-                path.good && path.target.has_share(self.tenancy.share_of(&route.endpoint.tenant))
-            });
-            has_path && required.is_none_or(|key| self.is_at(&peer.node.id, route, key))
-        };
-
-        let local = self.local(route, attempts.claim());
-        let remote = self.remote(route, attempts.claim());
-        Alternatives {
-            local: local.is_some_and(|all| all.iter().any(|upstream| available(&upstream.target))),
-            remote: remote.is_some_and(|all| all.iter().any(is_reachable)),
-        }
-    }
-
-    /// Returns whether a new request would find an upstream that is not suspect.
-    pub(crate) fn can_serve(&self, route: &RouteId) -> bool {
-        let alternatives = self.alternatives(route, &Attempts::default());
-        alternatives.local || alternatives.remote
-    }
-
-    /// Returns the number of healthy upstreams on the node that `selected` leads to, or 0 if it is an agent of this
-    /// node.
-    pub(crate) fn remote_upstreams(&self, route: &RouteId, attempts: &Attempts, selected: &InFlight) -> u32 {
-        let Kind::Node { id } = selected.target().kind() else { return 0 };
-        let id = selected.through().unwrap_or(id.as_str());
-        let remote = self.remote(route, attempts.claim());
-        let mut peers = remote.iter().flat_map(|routes| routes.iter());
-        peers.find(|peer| peer.node.id.as_str() == id).map_or(0, |peer| peer.listed.good())
-    }
-
-    /// Selects a local upstream for a relayed request.
-    ///
-    /// While no other node has an upstream, it waits up to the grace period like [`Router::select`]. The sending node
-    /// excludes this one after a refusal, so it would miss an agent that connects here a moment later.
-    pub(crate) async fn select_local(
-        &self,
-        route: &RouteId,
-        criteria: Criteria<'_>,
-        remote_retry: RemoteRetry,
-    ) -> Option<InFlight> {
-        let always_wait = || false;
-        let pick = || self.pick_local(route, criteria, remote_retry);
-        let give_up = || self.should_refuse_relayed(route, criteria);
-        let selected = self.pick_or_wait(route, None, always_wait, pick, give_up).await?;
-        if self.owners.has_changed(&route.endpoint, criteria.generation) {
-            return None;
-        }
-        Some(selected)
-    }
-
-    /// Returns whether a relayed request should be refused now, instead of waiting for a local upstream.
-    fn should_refuse_relayed(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
-        // A load balancer closes all of an agent's tunnels at once, so the other nodes' entries may be as stale as this
-        // node's, and the sender may no longer have the body.
-        let may_resume = || !criteria.repeatable && self.registry.disconnected.within(route, self.grace);
-        if self.is_served_elsewhere(route, criteria) && !may_resume() {
-            return true;
-        }
-        if self.is_full(route, criteria) {
-            return true;
-        }
-        // The sender may have admitted the request for the tenant's previous owner.
-        self.owners.has_changed_within(&route.endpoint, self.grace)
-    }
-
-    /// Returns whether another node has an upstream that the request may go to.
-    fn is_served_elsewhere(&self, route: &RouteId, criteria: Criteria<'_>) -> bool {
-        let Some(remote) = self.remote(route, criteria.claim()) else { return false };
-        let required = criteria.preference.and_then(AgentPreference::required);
-        required.is_none_or(|key| remote.iter().any(|peer| self.is_at(&peer.node.id, route, key)))
-    }
-
-    /// Returns a node that serves the route, if this one has no listener for it.
-    pub(crate) fn moved_to(&self, route: &RouteId, claim: Option<&ClaimedName>) -> Option<NodeId> {
-        if self.local(route, claim).is_some() {
-            return None;
-        }
-        let remote = self.remote(route, claim)?;
-        let healthy =
-            remote.iter().filter(|peer| peer.listed.good() > 0 && self.links.good(&peer.node).is_some());
-        healthy.min_by_key(|peer| peer.listed.priority).map(|peer| peer.node.id.clone())
     }
 
     /// Counts a stream as in flight on the direct link to a node, for a detour or a resumed tunnel. Returns `None`
