@@ -8,6 +8,7 @@ use http::HeaderValue;
 pub(crate) struct BundleName([u8; 16]);
 
 impl BundleName {
+    /// The lowest name, at which a range query starts.
     pub(crate) const MIN: BundleName = BundleName([0; 16]);
 
     pub(crate) fn random() -> BundleName {
@@ -15,7 +16,7 @@ impl BundleName {
     }
 
     /// Encodes the name as a hexadecimal header value.
-    pub(crate) fn write(self) -> HeaderValue {
+    pub(crate) fn to_header(self) -> HeaderValue {
         let mut value = HeaderValue::try_from(hex::encode(self.0)).expect("digits are valid in a header");
         value.set_sensitive(true);
         value

@@ -27,17 +27,18 @@ use crate::withdrawal::{AdmittedToken, Credentials, Withdrawal};
 const RENEWED_BEFORE: Duration = Duration::from_secs(30);
 /// With less notice than this, reconnecting is not worthwhile.
 const MIN_NOTICE: Duration = Duration::from_millis(500);
-/// Minimum time between a tunnel's renewals. Each costs a signature check and a pass over its listeners.
+/// The minimum time between a tunnel's renewals. Each costs a signature check and a pass over its listeners.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What an agent's current token grants.
 pub(crate) struct Grant {
     /// The tunnel's tenant, which never changes. `None` is the default tenant.
     pub(crate) tenant: Option<TenantId>,
-    /// `None` on an open port.
+    /// The current token, which a renewal replaces. An open port has none.
     token: Option<watch::Sender<Token>>,
-    /// `None` on a port without `client_cas`.
+    /// The client certificate of the handshake. A port without `client_cas` has none.
     certificate: Option<Arc<VerifiedClient>>,
+    /// The result of [`Grant::ended`], kept so that a later call returns the same reason at once.
     end: OnceLock<TokenEnd>,
 }
 
@@ -66,12 +67,13 @@ impl TokenEnd {
 #[derive(Clone)]
 struct Token {
     claims: Arc<Claims>,
-    /// As of the handshake.
+    /// The tenant's version at the time of the handshake.
     tenant_version: TenantVersion,
     /// Whether the handshake named the tenant, which selects the keys.
     names_tenant: bool,
     /// Whether the agent's last renewal was accepted, so that it need not reconnect for the next token.
     renews_in_place: bool,
+    /// The earliest time at which another renewal is verified.
     next_renewal: Instant,
 }
 
@@ -89,29 +91,30 @@ impl Grant {
         Grant { tenant: admitted.tenant, token, certificate: None, end: OnceLock::new() }
     }
 
-    /// Makes it end with the trust in the handshake's client certificate, too.
+    /// Adds the handshake's client certificate, so that the grant also ends when that is no longer trusted.
     pub(crate) fn with_certificate_of<B>(self, handshake: &http::Request<B>) -> Grant {
         Grant { certificate: handshake.extensions().get().cloned(), ..self }
     }
 
-    /// The claims of the current token, or `None` on an open port.
+    /// Returns the claims of the current token, or `None` on an open port.
     pub(crate) fn claims(&self) -> Option<Arc<Claims>> {
         self.token.as_ref().map(|token| token.borrow().claims.clone())
     }
 
-    /// A digest of the tenant and the subject, the same on every node.
+    /// Returns a digest of the tenant and the subject, which is the same on every node.
     pub(crate) fn principal(&self) -> String {
         let claims = self.claims();
         let subject = claims.as_ref().map(|claims| [claims.json().get("sub")]);
-        hex::encode(Sha256::digest(
-            serde_json::json!([self.tenant.as_ref().map(TenantId::as_str), subject]).to_string(),
-        ))
+        let principal = serde_json::json!([self.tenant.as_ref().map(TenantId::as_str), subject]);
+        hex::encode(Sha256::digest(principal.to_string()))
     }
 
-    /// The name that the agent keeps across restarts, scoped so that nobody else can claim it.
+    /// Returns the name that the agent keeps across restarts, hashed with its principal so that nobody else can claim
+    /// it.
     pub(crate) fn instance(&self, handshake: &HeaderMap) -> Option<[u8; 16]> {
         let name = handshake.get(INSTANCE)?;
-        Sha256::new().chain_update(self.principal()).chain_update(name).finalize().first_chunk().copied()
+        let digest = Sha256::new().chain_update(self.principal()).chain_update(name).finalize();
+        digest.first_chunk().copied()
     }
 
     /// Waits until the handshake's token or certificate is withdrawn, for a connection that resumes a tunnel.
@@ -120,7 +123,7 @@ impl Grant {
         self.credentials(token.as_ref()).uncounted().withdrawn(snapshot, revocations).await;
     }
 
-    /// Whether the agent may listen on this endpoint.
+    /// Returns whether the agent may listen on this endpoint.
     pub(crate) fn permits(&self, key: &EndpointKey) -> bool {
         self.claims().map_or(key.tenant == self.tenant, |claims| claims.permits(key))
     }
@@ -131,6 +134,7 @@ impl Grant {
         if current.next_renewal > Instant::now() {
             sleep_until(current.next_renewal).await;
         }
+
         let value = |text: &str| HeaderValue::from_str(text).map_err(|_| Denied::Invalid);
         let mut headers = HeaderMap::new();
         headers.insert(header::AUTHORIZATION, value(&format!("Bearer {replacement}"))?);
@@ -139,6 +143,7 @@ impl Grant {
         {
             headers.insert(TENANT_ID, value(tenant.as_str())?);
         }
+
         let admitted = guard.admit(&headers, None).await?;
         if admitted.tenant != self.tenant {
             return Err(Denied::UnknownTenant);
@@ -146,19 +151,28 @@ impl Grant {
         admitted.claims.map(|claims| *claims).ok_or(Denied::Invalid)
     }
 
-    /// Records the result of a renewal: the new claims, or `None` if it was refused.
-    pub(crate) fn finish_renewal(&self, claims: Option<Claims>) {
+    /// Replaces the token's claims with those of an accepted renewal.
+    pub(crate) fn accept_renewal(&self, claims: Claims) {
         let Some(token) = &self.token else { return };
         token.send_modify(|token| {
             token.next_renewal = Instant::now() + RENEWAL_INTERVAL;
-            token.renews_in_place = claims.is_some();
-            if let Some(claims) = claims {
-                token.claims = Arc::new(claims);
-            }
+            token.renews_in_place = true;
+            token.claims = Arc::new(claims);
         });
     }
 
-    /// Waits until the tunnel has to close, and returns the reason. With `line`, the agent is asked to reconnect first.
+    /// Records a refused renewal. The previous token still applies, and the agent is asked to reconnect before it
+    /// expires.
+    pub(crate) fn refuse_renewal(&self) {
+        let Some(token) = &self.token else { return };
+        token.send_modify(|token| {
+            token.next_renewal = Instant::now() + RENEWAL_INTERVAL;
+            token.renews_in_place = false;
+        });
+    }
+
+    /// Waits until the tunnel has to close, and returns the reason. If `line` is given, it is drained shortly before
+    /// the token expires, so that the agent reconnects in time.
     pub(crate) async fn ended(
         &self,
         snapshot: &Current,
@@ -168,7 +182,7 @@ impl Grant {
         if let Some(end) = self.end.get() {
             return *end;
         }
-        // Boxed for the reason given in `timer.rs`.
+        // The futures are boxed, because inline they would enlarge every idle tunnel.
         let end = match (&self.token, &self.certificate) {
             (Some(token), _) => Box::pin(self.follow(token.subscribe(), snapshot, revocations, line)).await,
             (None, Some(_)) => {
@@ -180,13 +194,15 @@ impl Grant {
         *self.end.get_or_init(|| end)
     }
 
-    /// Call it once the tunnel's listeners are closed. If their tenant is gone, nothing stays reserved for them.
+    /// Releases the tenant's hosts and ports if the grant ended because the tenant is gone. Call it once the tunnel's
+    /// listeners are closed.
     pub(crate) fn release_reservations(&self, reservations: &Arc<Reservations>) {
         if self.end.get() == Some(&TokenEnd::TenantGone) {
             reservations.release(|id| Some(id) == self.tenant.as_ref());
         }
     }
 
+    /// Waits until the token expires or is withdrawn. Each renewal restarts the wait with the new token.
     async fn follow(
         &self,
         mut tokens: watch::Receiver<Token>,
@@ -217,7 +233,8 @@ impl Grant {
         Credentials::new(Holder::Agent, token, self.certificate.as_deref())
     }
 
-    /// A deletion may show only as a revocation, or as other keys of the next tenant with the same ID.
+    /// Returns the reason to report for a withdrawal. A tenant's deletion may show only as a revocation, or as the
+    /// different keys of the next tenant with the same ID.
     fn classify(
         &self,
         withdrawal: Withdrawal,
@@ -251,8 +268,11 @@ async fn expiry(token: &Token, line: Option<&Line>) {
     }
     let early = RENEWED_BEFORE.min(remaining / 4);
     sleep(remaining - early).await;
-    if early >= MIN_NOTICE && !token.renews_in_place {
-        line.inspect(|line| line.advance(Role::Leaving));
+    if early >= MIN_NOTICE
+        && !token.renews_in_place
+        && let Some(line) = line
+    {
+        line.advance(Role::Leaving);
     }
     sleep(early).await;
 }

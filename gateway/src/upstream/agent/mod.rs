@@ -6,7 +6,7 @@
 mod bundle;
 mod grant;
 mod identity;
-pub(super) mod on_listen;
+mod on_listen;
 mod traffic;
 
 pub(crate) use bundle::BundleName;

@@ -9,7 +9,7 @@ use piko_wire::{EndpointKey, Protocol};
 use super::identity::Agent;
 use crate::replicated::reservations::ReservationRequest;
 
-/// What a listener asks for.
+/// The endpoint, protocol, hosts and port that a listener asks for.
 #[derive(Clone)]
 pub(crate) struct Listen {
     pub(crate) endpoint: EndpointKey,
@@ -17,7 +17,10 @@ pub(crate) struct Listen {
     pub(crate) request: ReservationRequest,
 }
 
-/// `claims` are those of the agent's token, or of one that it does not hold yet.
+/// Runs the `on-listen` hooks of `chain` for one listener.
+///
+/// `claims` are those of the agent's token. During a renewal, they are those of the new token, which the agent does not
+/// hold yet.
 pub(crate) async fn on_listen(
     chain: Arc<Chain>,
     agent: &Agent,

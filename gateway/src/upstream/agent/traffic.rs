@@ -1,22 +1,23 @@
-//! The bytes of one tunnel and its lanes.
+//! The byte counts of one tunnel and its lanes.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use piko_tunnel::Windows;
 
-/// Reads the connections' own counters, so that counting costs a request nothing.
+/// A tunnel's traffic. It reads the connections' own counters, so that counting costs a request nothing.
 #[derive(Default)]
 pub(crate) struct Traffic(Mutex<Connections>);
 
 #[derive(Default)]
 struct Connections {
     open: Vec<Arc<Windows>>,
-    /// The totals of the lanes that have closed.
+    /// The bytes that the closed lanes have received and sent.
     closed: [u64; 2],
 }
 
 impl Traffic {
+    /// Starts counting a connection, and moves the counts of those that have ended into the total.
     pub(crate) fn add(&self, connection: &Arc<Windows>) {
         let Connections { open, closed } = &mut *self.0.lock();
         for ended in open.extract_if(.., |windows| Arc::strong_count(windows) == 1) {
@@ -25,17 +26,17 @@ impl Traffic {
         open.push(connection.clone());
     }
 
-    /// The bytes that wait in the connections' buffers.
+    /// Returns the bytes that wait in the connections' buffers.
     pub(crate) fn buffered(&self) -> u64 {
         self.0.lock().open.iter().map(|windows| windows.held() + windows.queued()).sum()
     }
 
-    /// See [`Windows::short_stream_bytes`].
+    /// Returns the sum of [`Windows::short_stream_bytes`] over the connections.
     pub(crate) fn short_stream_bytes(&self) -> u64 {
         self.0.lock().open.iter().map(|windows| windows.short_stream_bytes()).sum()
     }
 
-    /// The bytes received and sent so far.
+    /// Returns the bytes received and sent so far.
     pub(crate) fn bytes(&self) -> [u64; 2] {
         let connections = self.0.lock();
         connections.open.iter().fold(connections.closed, sum)

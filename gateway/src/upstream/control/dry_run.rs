@@ -10,7 +10,7 @@ use super::listeners::Listeners;
 use super::warnings::{address_warning, availability};
 use crate::replicated::certificates::Availability;
 use crate::replicated::reservations::{Permissions, PlannedClaims, Refusal};
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
 /// What the accepted listeners would hold, which counts against the later ones.
 #[derive(Default)]
@@ -46,7 +46,8 @@ pub(super) async fn dry_run(
     SessionError::Closed
 }
 
-fn certificate_warnings(shared: &Shared, id: u64, hosts: &[String]) -> impl Iterator<Item = Message> {
+/// Returns a warning for each of the hosts whose certificate has failed.
+fn certificate_warnings(shared: &PortState, id: u64, hosts: &[String]) -> impl Iterator<Item = Message> {
     let mut availability = availability(shared);
     hosts.iter().filter_map(move |host| match availability(host) {
         Availability::Failed(message) => Some(Message::Warning { id, code: NO_CERTIFICATE.into(), message }),
@@ -55,7 +56,7 @@ fn certificate_warnings(shared: &Shared, id: u64, hosts: &[String]) -> impl Iter
 }
 
 impl Plan {
-    /// Returns the warnings that the listener `id` would get.
+    /// Decides on the listener `id` and adds it to the plan. Returns the warnings that it would get.
     async fn add(
         &mut self,
         listeners: &Listeners<'_>,
@@ -66,11 +67,14 @@ impl Plan {
         let checks = Checks { tunnel, shared, is_duplicate: false, planned_endpoints: self.endpoints };
         let Accepted { route, request, policy, plugin_allowed, .. } = checks.decide(listen).await?;
         if !request.is_empty() {
-            let token = tunnel.agent.admitted.claims();
+            let token = tunnel.agent.grant.claims();
             let permissions = Permissions { token: token.as_deref(), plugin_allowed };
             shared.options.reservations.plan(&route.endpoint, &request, permissions, &mut self.claims)?;
         }
-        self.endpoints += usize::from(!shared.registry.contains(&route));
+        if !shared.registry.contains(&route) {
+            self.endpoints += 1;
+        }
+
         let (public, _) = advertise::listener(
             &shared.snapshot.load(),
             None,

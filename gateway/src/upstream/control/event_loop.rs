@@ -15,6 +15,8 @@ use crate::upstream::timer::sleep;
 const REGISTRATION_PAUSE: Duration = Duration::from_millis(100);
 
 /// Handles control messages and changes of state. Returns only if the control stream fails.
+///
+/// Each round waits for one event, and sends the message that it calls for, if any.
 pub(crate) async fn serve(
     listeners: &mut Listeners<'_>,
     sender: &mut ControlSender,
@@ -28,13 +30,13 @@ pub(crate) async fn serve(
     let mut has_announced_shutdown = false;
     loop {
         let message = async {
-            listeners.changes.ready().await;
-            // Boxed, like its handler, because both would otherwise inflate every idle tunnel.
+            listeners.limiter.ready().await;
+            // The message is boxed, like its handler, because both would otherwise enlarge every idle tunnel.
             receiver.recv().await.map(|message| message.map(Box::new))
         };
         let reply = tokio::select! {
             biased;
-            // Boxed, because most tunnels have no claims.
+            // These futures are boxed, because most tunnels have no claims.
             Ok(()) = async { Box::pin(losses.changed()).await }, if listeners.has_claims() => {
                 if let Err(e) = Box::pin(listeners.withdraw_lost(sender)).await {
                     return e;
@@ -67,7 +69,7 @@ pub(crate) async fn serve(
                 None
             }
             () = listeners.handover.replaced(&listeners.open) => Some(Message::Replaced),
-            (id, healthy) = listeners.reports.next() => {
+            (id, healthy) = listeners.health.next() => {
                 listeners.report(id, healthy);
                 None
             }
@@ -82,6 +84,7 @@ pub(crate) async fn serve(
             return e;
         }
     }
+
     // The agent closed its side. Unregister its listeners and let in-flight streams finish.
     tunnel.line().advance(Role::Finishing);
     listeners.clear();
@@ -89,6 +92,7 @@ pub(crate) async fn serve(
     std::future::pending().await
 }
 
+/// Applies a change of the tunnel's state to its listeners, and returns the message for the agent, if any.
 fn apply(change: Change, listeners: &mut Listeners<'_>) -> Option<Message> {
     let is_retired = listeners.tunnel.line().role() >= Role::Retired;
     match change {
@@ -101,7 +105,8 @@ fn apply(change: Change, listeners: &mut Listeners<'_>) -> Option<Message> {
     None
 }
 
-/// Without a deadline, the agent disconnects once it has another tunnel.
+/// Builds the `drain` message. Its grace period is 0 unless the node is shutting down; the agent then has no deadline,
+/// and disconnects once it has another tunnel.
 fn drain_notice(listeners: &Listeners<'_>) -> Message {
     let grace = listeners.shared.options.tunnels.draining().borrow().unwrap_or_default();
     // A shutdown whose grace period has less than a millisecond left must still look like one.

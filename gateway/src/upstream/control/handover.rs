@@ -1,4 +1,5 @@
-//! The node's side of [`piko_tunnel::control::Message::Leaving`].
+//! The handover of a stopping agent's endpoints to other agents, which [`piko_tunnel::control::Message::Leaving`]
+//! starts.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -8,23 +9,25 @@ use tokio::time::{Sleep, sleep};
 
 use crate::route::registry::Registration;
 
-/// Time between searches for a replacement. By the first, other nodes have reported that the agent's tunnels to them
-/// are a last resort too.
+/// The time between searches for a replacement. By the first search, other nodes have reported that the agent's tunnels
+/// to them are a last resort too.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How far an agent's shutdown has come.
 #[derive(Default)]
 pub(super) enum Handover {
     #[default]
-    No,
+    NotStarted,
+    /// The agent is leaving, and the timer fires at the next search for a replacement.
     Unreplaced(Pin<Box<Sleep>>),
+    /// Every listener has a replacement.
     Replaced,
 }
 
 impl Handover {
     /// Makes the listeners a last resort. Only the first call counts, which bounds the work that an agent can cause.
     pub(super) fn start(&mut self, listeners: &mut HashMap<u64, Registration>) {
-        if matches!(self, Handover::No) {
+        if matches!(self, Handover::NotStarted) {
             for listener in listeners.values_mut() {
                 listener.demote();
             }
@@ -32,7 +35,7 @@ impl Handover {
         }
     }
 
-    /// Completes once, when every listener has a replacement. Cancel safe.
+    /// Waits until every listener has a replacement. It completes only once, and is cancel safe.
     pub(super) async fn replaced(&mut self, listeners: &HashMap<u64, Registration>) {
         while let Handover::Unreplaced(timer) = self {
             timer.as_mut().await;

@@ -10,24 +10,25 @@ use tokio::time::Instant;
 
 use crate::upstream::timer::sleep;
 
-/// Minimum time between health changes of a listener. Real probes are slower than this.
+/// The minimum time between health changes of a listener. Real probes are slower than this.
 const HOLD_TIME: Duration = Duration::from_secs(1);
 
 /// Debounces the health reports of one tunnel.
 #[derive(Default)]
-pub(super) struct Reports {
-    /// Listeners in their hold time, each with its latest deferred report.
+pub(super) struct HealthDebouncer {
+    /// The listeners in their hold time, each with its latest deferred report if there is one.
     deferred: HashMap<u64, Option<bool>>,
     /// The end of each hold time, earliest first.
     deadlines: VecDeque<(Instant, u64)>,
 }
 
-impl Reports {
-    /// Defers a report if the listener is in its hold time; [`Reports::next`] later yields the latest one. Returns
+impl HealthDebouncer {
+    /// Defers a report if the listener is in its hold time; [`HealthDebouncer::next`] later yields the latest one. Returns
     /// `false` if the report should be applied immediately.
     pub(super) fn defer(&mut self, listener: u64, healthy: bool) -> bool {
-        let deferred = self.deferred.get_mut(&listener);
-        deferred.map(|latest| *latest = Some(healthy)).is_some()
+        let Some(latest) = self.deferred.get_mut(&listener) else { return false };
+        *latest = Some(healthy);
+        true
     }
 
     /// Starts the hold time after a listener's health has changed.
@@ -43,7 +44,8 @@ impl Reports {
         }
     }
 
-    /// Waits until a deferred report is due. Cancel safe.
+    /// Waits until a deferred report is due, and returns the listener's ID and whether it is healthy. It is cancel
+    /// safe.
     pub(super) async fn next(&mut self) -> (u64, bool) {
         while let Some((until, listener)) = self.deadlines.front().copied() {
             sleep(until.duration_since(Instant::now())).await;
@@ -64,7 +66,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn latest_report_applies_once_per_second() {
-        let mut reports = Reports::default();
+        let mut reports = HealthDebouncer::default();
         let start = Instant::now();
         assert!(!reports.defer(1, false), "the first report applies immediately");
         reports.changed(1, start);
@@ -79,7 +81,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn removing_a_listener_discards_its_report() {
-        let mut reports = Reports::default();
+        let mut reports = HealthDebouncer::default();
         reports.changed(1, Instant::now());
         assert!(reports.defer(1, false));
         reports.forget(1);

@@ -14,8 +14,8 @@ use tracing::{debug, info};
 use super::advertise;
 use super::checks::{Accepted, Checks};
 use super::handover::Handover;
-use super::health_debounce::Reports;
-use super::rate_limit::Changes;
+use super::health_debounce::HealthDebouncer;
+use super::rate_limit::ChangeLimiter;
 use super::token_renewal::{Admitted, renew};
 use super::warnings::{Warnings, address_warning};
 use crate::config::Public;
@@ -23,49 +23,52 @@ use crate::replicated::reservations::{Lease, Permissions, Refusal, ReservationRe
 use crate::route::registry::Registration;
 use crate::upstream::agent::{Agent, Listen};
 use crate::upstream::inventory::Tunnel;
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
-/// Maximum endpoint names in the log line of a new tunnel.
+/// The maximum number of endpoint names in the log line of a new tunnel.
 const MAX_LOGGED_NAMES: usize = 8;
 
-/// Dropping this unregisters their upstreams.
+/// The listeners of one tunnel. Dropping this unregisters their upstreams.
 pub(crate) struct Listeners<'a> {
     pub(super) tunnel: &'a Tunnel,
-    pub(super) shared: &'a Arc<Shared>,
+    pub(super) shared: &'a Arc<PortState>,
+    /// The registered listeners, by the ID that the agent chose.
     pub(super) open: HashMap<u64, Registration>,
-    /// The listeners with hosts, a port or UDP. Separate, so that the others need no memory for it.
+    /// The listeners with hosts, a port or UDP. They have a map of their own, so that the others need no memory for it.
     claimed: HashMap<u64, Claimed>,
-    /// Boxed to keep the tunnel's task in its size class.
-    pub(super) reports: Box<Reports>,
+    /// This and `warnings` are boxed to keep the tunnel's task in its size class.
+    pub(super) health: Box<HealthDebouncer>,
     pub(super) warnings: Box<Warnings>,
-    pub(super) changes: Changes,
+    pub(super) limiter: ChangeLimiter,
     pub(super) handover: Handover,
-    /// See [`Message::Features`].
+    /// Whether the agent retries a listener that is refused with [`PLUGIN_FAILED`], according to [`Message::Features`].
     retries_admission: bool,
+    /// Whether the agent reads [`Message::Details`] and [`Message::Warning`].
     reads_details: bool,
-    /// See [`Message::Features`].
+    /// The host that the agent dialed without TLS, from which a node without a public URL derives one.
     dialed_host: Option<Box<str>>,
-    /// To be sent before the next reply.
+    /// The details to send before the next reply.
     details: Option<Box<ListenerDetails>>,
 }
 
+/// What a listener has claimed, kept so that it can claim the same after a suspension.
 struct Claimed {
     request: ReservationRequest,
-    /// Released while the tunnel is suspended.
+    /// The granted hosts and port, which are released while the tunnel is suspended.
     lease: Option<Lease>,
     plugin_allowed: bool,
 }
 
 impl<'a> Listeners<'a> {
-    pub(crate) fn new(tunnel: &'a Tunnel, shared: &'a Arc<Shared>) -> Listeners<'a> {
+    pub(crate) fn new(tunnel: &'a Tunnel, shared: &'a Arc<PortState>) -> Listeners<'a> {
         Listeners {
             tunnel,
             shared,
             open: HashMap::new(),
             claimed: HashMap::new(),
-            reports: Box::default(),
+            health: Box::default(),
             warnings: Box::default(),
-            changes: Changes::default(),
+            limiter: ChangeLimiter::default(),
             handover: Handover::default(),
             retries_admission: false,
             reads_details: false,
@@ -89,8 +92,9 @@ impl<'a> Listeners<'a> {
         let lost = |(id, claimed): (&u64, &Claimed)| {
             Some((*id, claimed.lease.as_ref()?.check(&claimed.request).err()?))
         };
-        for (id, (code, message)) in self.claimed.iter().filter_map(lost).collect::<Vec<_>>() {
-            self.on(&Message::Unlisten { id });
+        let refusals: Vec<_> = self.claimed.iter().filter_map(lost).collect();
+        for (id, (code, message)) in refusals {
+            self.unlisten(id);
             sender.send(&Message::Refused { id, code: code.into(), message }).await?;
         }
         Ok(())
@@ -106,12 +110,12 @@ impl<'a> Listeners<'a> {
         }
     }
 
-    /// Undoes [`Listeners::suspend`]. If a listener cannot have what it had, the agent is asked for a new tunnel, on which
-    /// it learns why.
+    /// Undoes [`Listeners::suspend`]. If a listener cannot have what it had, the agent is asked for a new tunnel, on
+    /// which it learns why.
     pub(super) fn restore(&mut self) {
         for (id, registration) in std::mem::take(&mut self.open) {
-            self.changes.count(Instant::now());
-            if self.reclaim(id, &registration.route().endpoint).is_some() {
+            self.limiter.count(Instant::now());
+            if self.reclaim(id, &registration.route().endpoint) {
                 registration.restore();
                 self.open.insert(id, registration);
             } else {
@@ -121,17 +125,25 @@ impl<'a> Listeners<'a> {
         self.tunnel.set_listeners(self.open.len());
     }
 
-    fn reclaim(&mut self, id: u64, endpoint: &EndpointKey) -> Option<()> {
+    /// Claims a listener's hosts and port again after a suspension. Returns whether it has the same as before, and its
+    /// tenant still has room for it.
+    fn reclaim(&mut self, id: u64, endpoint: &EndpointKey) -> bool {
         let claimed = self.claimed.remove(&id);
-        self.shared.check_tenant_limit(endpoint).ok()?;
-        let Some(mut claimed) = claimed else { return Some(()) };
+        if self.shared.check_tenant_limit(endpoint).is_err() {
+            return false;
+        }
+        let Some(mut claimed) = claimed else { return true };
         if claimed.lease.is_none() {
-            claimed.lease = self.claim(endpoint, &claimed.request, claimed.plugin_allowed).ok()?;
-            (claimed.lease.as_ref().and_then(|lease| lease.port) == claimed.request.previous_port)
-                .then_some(())?;
+            let Ok(lease) = self.claim(endpoint, &claimed.request, claimed.plugin_allowed) else {
+                return false;
+            };
+            if lease.as_ref().and_then(|lease| lease.port) != claimed.request.previous_port {
+                return false;
+            }
+            claimed.lease = lease;
         }
         self.claimed.insert(id, claimed);
-        Some(())
+        true
     }
 
     /// Logs one line per tunnel, regardless of the number of endpoints.
@@ -149,6 +161,7 @@ impl<'a> Listeners<'a> {
         info!(agent.addr = %addr, agent.id = id, agent.name = info.name, agent.version = version, endpoints, "agent connected");
     }
 
+    /// Handles a message from the agent, and returns the reply if it has one.
     pub(super) async fn handle(
         &mut self,
         message: Box<Message>,
@@ -180,19 +193,17 @@ impl<'a> Listeners<'a> {
                 if let Some(details) = self.details.take() {
                     sender.send(&Message::Details(details)).await?;
                 }
-                Ok(Some(reply.unwrap_or_else(|(code, message)| Message::Refused {
-                    id,
-                    code: code.into(),
-                    message,
-                })))
+                let refused = |(code, message): Refusal| Message::Refused { id, code: code.into(), message };
+                Ok(Some(reply.unwrap_or_else(refused)))
             }
             other => {
-                self.on(&other);
+                self.apply(&other);
                 Ok(None)
             }
         }
     }
 
+    /// Describes the open listeners, for checking them against a new token.
     fn admitted(&self) -> Vec<Admitted> {
         let describe = |(id, registration): (&u64, &Registration)| {
             let route = registration.route();
@@ -207,16 +218,10 @@ impl<'a> Listeners<'a> {
         self.open.iter().map(describe).collect()
     }
 
-    fn on(&mut self, message: &Message) {
+    /// Applies a message that needs no reply.
+    fn apply(&mut self, message: &Message) {
         match *message {
-            Message::Unlisten { id } => {
-                if self.open.remove(&id).is_some() {
-                    self.changes.count(Instant::now());
-                }
-                self.claimed.remove(&id);
-                self.reports.forget(id);
-                self.tunnel.set_listeners(self.open.len());
-            }
+            Message::Unlisten { id } => self.unlisten(id),
             Message::BasicAuth { id } => {
                 if let Some(registration) = self.open.get(&id) {
                     registration.set_basic_auth();
@@ -224,7 +229,7 @@ impl<'a> Listeners<'a> {
             }
             Message::Leaving => self.handover.start(&mut self.open),
             Message::Health { id: Some(id), healthy: Some(healthy), .. } => {
-                let is_deferred = self.reports.defer(id, healthy);
+                let is_deferred = self.health.defer(id, healthy);
                 if !is_deferred {
                     self.report(id, healthy);
                 }
@@ -235,42 +240,54 @@ impl<'a> Listeners<'a> {
                 self.dialed_host =
                     host.as_deref().filter(|host| host.len() <= advertise::MAX_HOST).map(Box::from);
             }
-            // Load reports, and messages from newer agents.
+            // The rest are load reports, and messages from newer agents.
             _ => {}
         }
     }
 
+    fn unlisten(&mut self, id: u64) {
+        if self.open.remove(&id).is_some() {
+            self.limiter.count(Instant::now());
+        }
+        self.claimed.remove(&id);
+        self.health.forget(id);
+        self.tunnel.set_listeners(self.open.len());
+    }
+
+    /// Applies the result of a listener's health check.
     pub(super) fn report(&mut self, id: u64, healthy: bool) {
         // The listener may have been rejected: an agent can report on it before it reads the rejection.
-        if self.open.get(&id).is_some_and(|registration| registration.report(healthy)) {
+        let Some(registration) = self.open.get(&id) else { return };
+        let has_changed = registration.report(healthy);
+        if has_changed {
             let now = Instant::now();
-            self.reports.changed(id, now);
-            self.changes.count(now);
+            self.health.changed(id, now);
+            self.limiter.count(now);
         }
     }
 
+    /// Claims an accepted listener's hosts and port, registers it, and returns the [`Message::Listening`].
     fn listen(&mut self, id: u64, accepted: Accepted) -> Result<Message, Refusal> {
         let Accepted { route, request, mut options, policy, plugin_allowed } = accepted;
         let endpoint = route.endpoint.clone();
         let protocol = route.protocol;
         let policy = policy.as_deref();
         let priority = options.priority;
-        let lease = self.claim(&endpoint, &request, plugin_allowed).inspect_err(|_| {
-            let mut details = Box::<ListenerDetails>::default();
-            let token = self.tunnel.agent.admitted.claims();
-            let permissions = Permissions { token: token.as_deref(), plugin_allowed };
-            let needed =
-                request.needed_endpoint(&self.shared.options.reservations.table(), &endpoint, permissions);
-            details.needs_endpoint =
-                needed.filter(|(_, name)| !request.needs_tls_mode && !name.starts_with('*'));
-            self.details = (self.reads_details && details.needs_endpoint.is_some()).then_some(details);
-        })?;
+
+        let lease = match self.claim(&endpoint, &request, plugin_allowed) {
+            Ok(lease) => lease,
+            Err(refusal) => {
+                self.details = self.refusal_details(&endpoint, &request, plugin_allowed);
+                return Err(refusal);
+            }
+        };
         let hosts = request.hosts.clone();
         let port = lease.as_ref().and_then(|lease| lease.port);
         options.claims = lease.as_ref().map(|lease| Arc::new(lease.claims()));
         if lease.is_some() || request.udp {
             self.claimed.insert(id, Claimed { request, lease, plugin_allowed });
         }
+
         let snapshot = self.shared.snapshot.load();
         let (Public { url, proxy }, details) = advertise::listener(
             &snapshot,
@@ -281,8 +298,9 @@ impl<'a> Listeners<'a> {
         );
         self.details = self.reads_details.then_some(details);
         let address = port.and_then(|port| snapshot.addresses.port(&endpoint, port));
+
         debug!(%endpoint, protocol = route.protocol_name(), agent.addr = %self.tunnel.agent.addr, "registered endpoint");
-        self.changes.count(Instant::now());
+        self.limiter.count(Instant::now());
         let registration = self.shared.registry.register(route, self.tunnel.target.clone(), options);
         let address_warning = address_warning(&snapshot, id, policy);
         if self.reads_details {
@@ -303,6 +321,30 @@ impl<'a> Listeners<'a> {
         })
     }
 
+    /// Returns the details for a refused claim, if the agent reads them and another endpoint could serve one of the
+    /// hosts.
+    fn refusal_details(
+        &self,
+        endpoint: &EndpointKey,
+        request: &ReservationRequest,
+        plugin_allowed: bool,
+    ) -> Option<Box<ListenerDetails>> {
+        if !self.reads_details || request.needs_tls_mode {
+            return None;
+        }
+        let token = self.tunnel.agent.grant.claims();
+        let permissions = Permissions { token: token.as_deref(), plugin_allowed };
+        let (host, name) =
+            request.needed_endpoint(&self.shared.options.reservations.table(), endpoint, permissions)?;
+        if name.starts_with('*') {
+            return None;
+        }
+        let mut details = Box::<ListenerDetails>::default();
+        details.needs_endpoint = Some((host, name));
+        Some(details)
+    }
+
+    /// Acquires the hosts and the port that a listener asks for. Returns `Ok(None)` if it asks for none.
     fn claim(
         &self,
         endpoint: &EndpointKey,
@@ -312,7 +354,7 @@ impl<'a> Listeners<'a> {
         if request.is_empty() {
             return Ok(None);
         }
-        let token = self.tunnel.agent.admitted.claims();
+        let token = self.tunnel.agent.grant.claims();
         let permissions = Permissions { token: token.as_deref(), plugin_allowed };
         let lease = self.shared.options.reservations.acquire(endpoint, request, permissions);
         if let Err((code, reason)) = &lease {

@@ -10,19 +10,19 @@ use tokio::time::Instant;
 
 use crate::upstream::timer::sleep;
 
-/// Burst size: enough to register all of a tunnel's listeners twice.
+/// The burst size, which is enough to register all of a tunnel's listeners twice.
 const BURST: u32 = 2 * MAX_LISTENERS as u32;
-/// Refill interval per change. Normal deployments change far more slowly.
+/// The time in which the limiter gains one change. Normal deployments change far more slowly.
 const INTERVAL: Duration = Duration::from_millis(10);
 
 /// The rate limiter of one tunnel.
 #[derive(Default)]
-pub(super) struct Changes {
+pub(super) struct ChangeLimiter {
     /// When the last change would have happened if all were spaced [`INTERVAL`] apart.
     scheduled: Option<Instant>,
 }
 
-impl Changes {
+impl ChangeLimiter {
     /// Records that a listener was added or removed, or that its health changed.
     pub(super) fn count(&mut self, now: Instant) {
         self.scheduled = Some(self.scheduled.map_or(now, |scheduled| scheduled.max(now)) + INTERVAL);
@@ -44,16 +44,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn sustained_changes_are_limited_to_100_per_second() {
-        let mut changes = Changes::default();
+        let mut limiter = ChangeLimiter::default();
         let start = Instant::now();
         for _ in 0..=BURST {
-            changes.ready().await;
-            changes.count(Instant::now());
+            limiter.ready().await;
+            limiter.count(Instant::now());
         }
         assert!(start.elapsed() < INTERVAL, "the burst is not delayed");
         for _ in 0..100 {
-            changes.ready().await;
-            changes.count(Instant::now());
+            limiter.ready().await;
+            limiter.count(Instant::now());
         }
         let took = start.elapsed();
         assert!(took >= 99 * INTERVAL && took <= 102 * INTERVAL, "{took:?}");

@@ -1,4 +1,4 @@
-//! The search for a listener's siblings across the cluster.
+//! The search across the cluster for a listener's siblings, which are the listeners of other agents on its route.
 
 use std::time::Duration;
 
@@ -11,18 +11,19 @@ use tokio::time::timeout;
 use crate::peer::query::query_over;
 use crate::route::registry::Registry;
 use crate::route::registry::siblings::Siblings;
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
-/// The peer request, followed by `?AGENT&ROUTE` with the route in hex. Nodes up to 0.5.0 respond with 404.
+/// The path of the peer request, followed by `?AGENT&ROUTE` with the route in hex. Nodes up to 0.5.0 respond with 404.
 const PATH: &str = "/siblings";
-/// Concurrent queries of one node. They share the peer's permits with replication, which matters more.
+/// The maximum number of concurrent queries of one node. They share the peer's permits with replication, which matters
+/// more.
 pub(crate) const MAX_QUERIES: usize = 2;
-/// Nodes queried per listener.
+/// The maximum number of nodes that are queried for one listener.
 const MAX_NODES: usize = 8;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Best effort: a node that does not respond is left out.
-pub(crate) async fn find(shared: &Shared, route: &RouteId, agent: u32) -> Siblings {
+/// Collects what the agents other than `agent` have on `route`. A node that does not respond is left out.
+pub(crate) async fn find(shared: &PortState, route: &RouteId, agent: u32) -> Siblings {
     let mut all = shared.registry.siblings(route, agent);
     for node in shared.registry.sibling_nodes(route, agent).iter().take(MAX_NODES) {
         let _permit = shared.sibling_queries.acquire().await;
@@ -50,5 +51,7 @@ pub(crate) fn handle_peer_request(
     }
     let (agent, route) = query?.split_once('&')?;
     let route = String::from_utf8(hex::decode(route).ok()?).ok()?.parse().ok()?;
-    Some(Response::new(serde_json::to_vec(&registry.siblings(&route, agent.parse().ok()?)).ok()?.into()))
+    let siblings = registry.siblings(&route, agent.parse().ok()?);
+    let body = serde_json::to_vec(&siblings).ok()?;
+    Some(Response::new(body.into()))
 }

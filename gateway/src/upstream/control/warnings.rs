@@ -7,6 +7,7 @@ use std::time::Duration;
 use piko_tunnel::control::{
     ENDPOINT_SHARED, GUARDS_DIFFER, ListenerPolicy, Message, NO_CERTIFICATE, UNTRUSTED_ADDRESS,
 };
+use piko_wire::RouteId;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Sleep, sleep};
 use tokio_util::task::AbortOnDropHandle;
@@ -15,16 +16,16 @@ use tracing::warn;
 use super::siblings;
 use crate::config::exposure::address_problem;
 use crate::replicated::certificates::Availability;
-use crate::route::registry::siblings::{Guards, WeakListener};
+use crate::route::registry::siblings::{Guards, Siblings, WeakListener};
 use crate::snapshot::Snapshot;
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
-/// Time before each round. It also lets [`Message::BasicAuth`] arrive.
+/// The delay before each round of checks. It also lets [`Message::BasicAuth`] arrive.
 const INTERVAL: Duration = Duration::from_millis(750);
-/// A listener is compared in its first round, and again in this one, when gossip has brought any agent that started at
-/// the same time.
+/// The round in which a listener is compared with its siblings again. By then, gossip has brought any agent that
+/// started at the same time. The other comparison is in the first round.
 const LAST_COMPARISON: u16 = 4;
-/// A pending certificate is watched for about ten minutes.
+/// The rounds for which a pending certificate is watched, which take about ten minutes.
 const MAX_ROUNDS: u16 = 800;
 /// How often a listener with guards looks for a change of its endpoint's agents, which starts another comparison.
 const WATCH_INTERVAL: Duration = Duration::from_secs(10);
@@ -32,28 +33,34 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(10);
 /// The listeners of one tunnel that are still being checked.
 #[derive(Default)]
 pub(super) struct Warnings {
+    /// The checks for the next round.
     waiting: Vec<Check>,
-    /// Those with guards, which a later agent could bypass.
+    /// The finished checks of listeners with guards, which a later agent could bypass.
     watched: Vec<Check>,
     next_watch: Option<Pin<Box<Sleep>>>,
-    /// A task, so that a tunnel that is blocked on its agent holds no permit for queries.
+    /// The round in progress. It is a task, so that a tunnel that is blocked on its agent holds no permit for queries.
     round: Option<AbortOnDropHandle<(Vec<Check>, Vec<Message>)>>,
+    /// The warnings that have yet to be sent.
     ready: Vec<Message>,
 }
 
+/// The progress of one listener's checks.
 struct Check {
     id: u64,
     listener: WeakListener,
-    /// Those whose certificates are pending.
+    /// The listener's hosts whose certificates are pending.
     hosts: Vec<String>,
     rounds: u16,
-    /// Of the endpoint's agents, at the last comparison.
+    /// The checksum of the endpoint's agents at the last comparison.
     checksum: u32,
+    /// Whether the agent has been sent [`ENDPOINT_SHARED`].
     is_shared: bool,
+    /// Whether the agent has been sent [`GUARDS_DIFFER`].
     guards_differ: bool,
 }
 
 impl Warnings {
+    /// Starts checking a listener, and the certificates of `hosts`.
     pub(super) fn add(&mut self, id: u64, listener: WeakListener, hosts: Vec<String>) {
         if self.waiting.len() + self.watched.len() < piko_tunnel::limits::MAX_LISTENERS {
             self.waiting.push(Check {
@@ -75,8 +82,8 @@ impl Warnings {
         }
     }
 
-    /// Waits for the next warning. Cancel safe.
-    pub(super) async fn next(&mut self, shared: &Arc<Shared>) -> Message {
+    /// Waits for the next warning. It is cancel safe.
+    pub(super) async fn next(&mut self, shared: &Arc<PortState>) -> Message {
         loop {
             if let Some(warning) = self.ready.pop() {
                 return warning;
@@ -90,6 +97,7 @@ impl Warnings {
                 self.round = None;
                 self.ready = ready;
             } else if self.waiting.is_empty() && self.watched.is_empty() {
+                // This frees the memory of the lists.
                 *self = Warnings::default();
                 return std::future::pending().await;
             } else if self.waiting.is_empty() {
@@ -103,7 +111,9 @@ impl Warnings {
         }
     }
 
-    fn requeue_changed(&mut self, shared: &Shared) {
+    /// Schedules another comparison for each watched listener whose endpoint has gained or lost an agent. That round
+    /// also drops the listeners that have closed.
+    fn requeue_changed(&mut self, shared: &PortState) {
         let has_changed = |check: &mut Check| {
             let listener = check.listener.describe();
             listener.is_none_or(|(route, ..)| shared.registry.agents_checksum(&route) != check.checksum)
@@ -128,8 +138,8 @@ pub(super) fn address_warning(
     Some(Message::Warning { id, code: UNTRUSTED_ADDRESS.into(), message })
 }
 
-/// Returns the unfinished checks, and the warnings.
-async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Message>) {
+/// Runs one round of checks. Returns those that are unfinished, and the warnings.
+async fn round(checks: Vec<Check>, shared: Arc<PortState>) -> (Vec<Check>, Vec<Message>) {
     sleep(INTERVAL).await;
     let mut unfinished = Vec::new();
     let mut warnings = Vec::new();
@@ -137,35 +147,13 @@ async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Mess
     for mut check in checks {
         consume_budget().await;
         let Some((route, agent, guards)) = check.listener.describe() else { continue };
-        let mut report = |code: &str, message: &str| {
-            warnings.push(Message::Warning { id: check.id, code: code.into(), message: message.into() });
-        };
         if matches!(check.rounds, 0 | LAST_COMPARISON) && !check.guards_differ {
             check.checksum = shared.registry.agents_checksum(&route);
             let siblings = siblings::find(&shared, &route, agent).await;
-            if siblings.is_serving && !std::mem::replace(&mut check.is_shared, true) {
-                report(
-                    ENDPOINT_SHARED,
-                    "another agent serves this endpoint too, and gets some of its requests",
-                );
-            }
-            // An open listener comes first.
-            if let Some(other) = siblings.guards.into_iter().find(|other| *other != guards) {
-                check.guards_differ = true;
-                warn!(endpoint = %route, "the agents of this endpoint differ in basic_auth, allow_ips or logins");
-                report(GUARDS_DIFFER, difference(guards, other));
-            }
+            check.compare(&route, guards, siblings, &mut warnings);
         }
-        check.hosts.retain(|host| match availability(host) {
-            Availability::Valid => false,
-            // The scheduler takes a moment to notice a name.
-            Availability::Unmanaged => check.rounds < 2 * LAST_COMPARISON,
-            Availability::Pending => check.rounds < MAX_ROUNDS,
-            Availability::Failed(message) => {
-                report(NO_CERTIFICATE, &message);
-                false
-            }
-        });
+        check.poll_certificates(&mut availability, &mut warnings);
+
         let is_watched = guards != Guards::default() && !check.guards_differ;
         if check.rounds < LAST_COMPARISON || !check.hosts.is_empty() || is_watched {
             unfinished.push(Check { rounds: check.rounds + 1, ..check });
@@ -174,12 +162,52 @@ async fn round(checks: Vec<Check>, shared: Arc<Shared>) -> (Vec<Check>, Vec<Mess
     (unfinished, warnings)
 }
 
-/// Looks up the certificates of hosts.
-pub(super) fn availability(shared: &Shared) -> impl FnMut(&str) -> Availability + use<> {
+impl Check {
+    /// Adds a warning, once each, if another agent serves the endpoint or guards it differently.
+    fn compare(&mut self, route: &RouteId, guards: Guards, siblings: Siblings, warnings: &mut Vec<Message>) {
+        if siblings.is_serving && !self.is_shared {
+            self.is_shared = true;
+            let message = "another agent serves this endpoint too, and gets some of its requests";
+            warnings.push(warning(self.id, ENDPOINT_SHARED, message));
+        }
+        // A listener without guards sorts first, so it is the one that the warning describes.
+        if let Some(other) = siblings.guards.into_iter().find(|other| *other != guards) {
+            self.guards_differ = true;
+            warn!(endpoint = %route, "the agents of this endpoint differ in basic_auth, allow_ips or logins");
+            warnings.push(warning(self.id, GUARDS_DIFFER, difference(guards, other)));
+        }
+    }
+
+    /// Keeps only the hosts whose certificates may still arrive, and adds a warning for each that has failed.
+    fn poll_certificates(
+        &mut self,
+        mut availability: impl FnMut(&str) -> Availability,
+        warnings: &mut Vec<Message>,
+    ) {
+        self.hosts.retain(|host| match availability(host) {
+            Availability::Valid => false,
+            // The scheduler takes a moment to notice a name.
+            Availability::Unmanaged => self.rounds < 2 * LAST_COMPARISON,
+            Availability::Pending => self.rounds < MAX_ROUNDS,
+            Availability::Failed(message) => {
+                warnings.push(warning(self.id, NO_CERTIFICATE, &message));
+                false
+            }
+        });
+    }
+}
+
+fn warning(id: u64, code: &str, message: &str) -> Message {
+    Message::Warning { id, code: code.into(), message: message.into() }
+}
+
+/// Returns a function that looks up the state of a host's certificate.
+pub(super) fn availability(shared: &PortState) -> impl FnMut(&str) -> Availability + use<> {
     let mut lookup = shared.options.certificates.as_ref().and_then(|all| all.lookup());
     move |host| lookup.as_mut().map_or(Availability::Valid, |lookup| lookup.of(host))
 }
 
+/// Returns the text of a [`GUARDS_DIFFER`] warning.
 fn difference(own: Guards, other: Guards) -> &'static str {
     if other == Guards::default() {
         "another agent serves this endpoint without basic_auth, allow_ips or logins, so its requests bypass this \

@@ -7,4 +7,6 @@ pub(super) mod pacing;
 pub(super) mod park;
 mod steps;
 
-pub(crate) use steps::{Rejection, authenticate, occupy, raw, refuse_if_draining, verify};
+pub(crate) use steps::{
+    Rejection, authenticate, count_connection, into_tunnel_io, refuse_if_draining, verify,
+};

@@ -1,4 +1,4 @@
-//! Paces the start of agent handshakes. The agents of a lost node arrive all at once, and a worker that started all their
+//! The pacing of agents' handshakes. The agents of a lost node arrive all at once, and a worker that started all their
 //! handshakes would finish none before its timeout.
 
 use std::sync::Arc;
@@ -9,11 +9,12 @@ use tokio::time::Instant;
 
 /// The handshakes that a worker starts before it returns to its other tasks.
 const BATCH: usize = 8;
-/// Half of an agent's timeout, so that it is still waiting when its handshake completes.
+/// How long a handshake may wait to start. This is half of an agent's timeout, so that the agent is still waiting when
+/// its handshake completes.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 thread_local! {
-    /// One per worker, so that a stalled worker does not block the others.
+    /// Each worker has its own permits, so that a stalled worker does not block the others.
     static PERMITS: Arc<Semaphore> = Arc::new(Semaphore::new(BATCH));
 }
 

@@ -15,14 +15,16 @@ use crate::upstream::agent::Agent;
 /// The secret of a connection's ticket, and the stream that it resumes.
 pub(crate) type Resumption = ([u8; 16], ResumeHandle);
 
+/// One tunnel, as the tasks that route to it, drain it or resume it share it.
 pub(crate) struct Tunnel {
     pub(crate) agent: Arc<Agent>,
     pub(crate) target: Arc<Target>,
     listeners: AtomicUsize,
-    /// The tunnel's own, and those of its lanes, which may outlive it. A Go agent's is not listed.
+    /// The tunnel's own connection, and its lanes, which may outlive it. The list is empty for a Go agent.
     pub(crate) connections: Mutex<Vec<Arc<Connection>>>,
 }
 
+/// A tunnel's own connection, or one of its lanes.
 pub(crate) struct Connection {
     pub(crate) line: Arc<Line>,
     /// The agent's address at its first handshake.
@@ -41,7 +43,7 @@ impl Tunnel {
         Tunnel { agent, target, listeners: AtomicUsize::new(0), connections: Mutex::default() }
     }
 
-    /// The tunnel's link and role.
+    /// Returns the state of the tunnel's own connection, which has its link and role.
     pub(crate) fn line(&self) -> &Line {
         self.target.line()
     }
@@ -54,16 +56,18 @@ impl Tunnel {
         self.listeners.store(count, Relaxed);
     }
 
-    /// Whether no stream is open, and none has left data behind.
+    /// Returns whether no stream is open, and the last bytes of all ended streams have been delivered.
     pub(crate) fn is_idle(&self) -> bool {
         self.target.inflight() == 0
             && !self.connections.lock().iter().any(|connection| connection.line.has_undelivered())
     }
 
-    /// Whether the registry has no upstreams for it, although it is suspended or still has streams.
+    /// Returns whether the registry has no upstreams for the tunnel, although it is suspended or still has streams.
     pub(crate) fn is_unrouted(&self) -> bool {
-        self.line().is_suspended()
-            || self.listeners() == 0 && self.target.inflight() > 0 && !self.connections.lock().is_empty()
+        if self.line().is_suspended() {
+            return true;
+        }
+        self.listeners() == 0 && self.target.inflight() > 0 && !self.connections.lock().is_empty()
     }
 
     /// Drains the tunnel, or closes it if it is suspended.

@@ -1,9 +1,9 @@
 //! Tunnels that their agent reports as lost or suspended.
 //!
 //! When an agent's address changes or a NAT entry expires, only the agent sees the connection end. The node would route
-//! into the dead tunnel until a PING times out. The agent therefore names them in the next handshake, and the node
-//! that receives it closes or suspends them, or notifies the nodes that hold them. A tunnel is named by its bundle name, a
-//! secret of its two ends, so no agent can close another's.
+//! into the dead tunnel until a PING times out. The agent therefore names such tunnels in its next handshake, and the
+//! node that receives it closes or suspends them, or notifies the nodes that hold them. A tunnel is named by its bundle
+//! name, a secret of its two ends, so no agent can close another's.
 
 use std::sync::Arc;
 
@@ -24,12 +24,13 @@ use crate::route::Links;
 use crate::route::target::agent_key;
 use crate::upstream::agent::{Agent, BundleName};
 
-/// The peer requests, followed by `?` and the bundle name. Nodes of earlier releases respond with 404.
+/// The path of the peer request for a lost tunnel, followed by `?BUNDLE`. Nodes of earlier releases respond with 404.
 const LOST: &str = "/replaced";
+/// The path of the peer request for a suspended tunnel, followed by `?BUNDLE`.
 const SUSPENDED: &str = "/suspended";
-/// Followed by `?INSTANCE&AGENT`: see [`Event::InstanceStarted`].
+/// The path of the peer request that causes [`Event::InstanceStarted`], followed by `?INSTANCE&AGENT`.
 const STARTED: &str = "/started";
-/// Concurrent peer requests. Beyond this a report is dropped, and PINGs find the dead tunnel.
+/// The maximum number of concurrent peer requests. Beyond it a report is dropped, and PINGs find the dead tunnel.
 const MAX_IN_FLIGHT: usize = 256;
 
 /// Acts on the lost tunnels that agents report.
@@ -43,7 +44,8 @@ impl Reporter {
         Reporter { links, permits: Arc::new(Semaphore::new(MAX_IN_FLIGHT)) }
     }
 
-    /// Handles an authenticated handshake. It never waits: the other node may be why the tunnel was lost.
+    /// Acts on the tunnels that an authenticated handshake names. It never waits for another node, which may be why the
+    /// tunnel was lost.
     pub(crate) fn report(
         &self,
         handshake: &HeaderMap,
@@ -51,20 +53,19 @@ impl Reporter {
         tunnels: &Tunnels,
         stop: &CancellationToken,
     ) {
-        let reported = |header, path| reported_tunnels(handshake, header).map(move |tunnel| (tunnel, path));
-        for ((node, bundle), path) in
-            reported(LOST_TUNNELS, LOST).chain(reported(SUSPENDED_TUNNELS, SUSPENDED))
-        {
-            let Some(name) = BundleName::parse(bundle) else { continue };
-            if node == *local {
-                apply(path, name, tunnels);
-            } else {
-                self.notify(node, format!("{path}?{bundle}"), stop);
+        for (header, path) in [(LOST_TUNNELS, LOST), (SUSPENDED_TUNNELS, SUSPENDED)] {
+            for (node, bundle) in reported_tunnels(handshake, header) {
+                let Some(name) = BundleName::parse(bundle) else { continue };
+                if node == *local {
+                    apply(path, name, tunnels);
+                } else {
+                    self.notify(node, format!("{path}?{bundle}"), stop);
+                }
             }
         }
     }
 
-    /// Tells every node that an agent has started, since it cannot know where its previous process had tunnels.
+    /// Reports an agent's start to every node, since the agent cannot know where its previous process had tunnels.
     pub(crate) fn report_start(&self, agent: &Agent, tunnels: &Tunnels, stop: &CancellationToken) {
         let Some(instance) = agent.instance else { return };
         let key = agent_key(&agent.id);
@@ -80,7 +81,7 @@ impl Reporter {
         }
         let Ok(permit) = self.permits.clone().try_acquire_owned() else { return };
         let links = self.links.clone();
-        // Detached: the permit bounds these tasks, and `query` has a timeout.
+        // The task can be detached, because the permit bounds their number and `query` has a timeout.
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             if let Err(error) = query(&links, &node, &Method::POST, &path).await {
                 debug!(node.id = %node, %error, "failed to report a replaced tunnel");
@@ -97,8 +98,10 @@ pub(crate) fn handle_peer_request(
     query: Option<&str>,
     tunnels: &Tunnels,
 ) -> Option<Response<Full<Bytes>>> {
+    if method != Method::POST {
+        return None;
+    }
     match path {
-        _ if method != Method::POST => return None,
         LOST | SUSPENDED => apply(path, BundleName::parse(query?)?, tunnels),
         STARTED => {
             let (instance, agent) = query?.split_once('&')?;
@@ -109,6 +112,7 @@ pub(crate) fn handle_peer_request(
     Some(Response::default())
 }
 
+/// Closes or suspends a local tunnel, depending on whether `path` is [`LOST`] or [`SUSPENDED`].
 fn apply(path: &str, name: BundleName, tunnels: &Tunnels) {
     let Some(tunnel) = tunnels.get(name) else { return };
     if path == LOST {

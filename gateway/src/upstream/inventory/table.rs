@@ -1,4 +1,5 @@
-//! Registry of open tunnels, for draining and the inventory. A drained agent connects to another node before it disconnects.
+//! The table of open tunnels, for draining and for the inventory. A drained agent connects to another node before it
+//! disconnects.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::SocketAddr;
@@ -12,12 +13,13 @@ use piko_tunnel::liveness::state::{CloseReason, Role};
 use rand::seq::SliceRandom as _;
 use tokio::sync::watch;
 
-use super::memory_budget::Suspended;
+use super::memory_budget::MemoryBudget;
 use super::record::{Connection, Resumption, Tunnel};
 use crate::route::target::{Target, TargetId};
 use crate::upstream::agent::{Agent, BundleName};
 
-/// The tunnels that one start affects. Only clones of a machine have more, whose old tunnels then time out.
+/// The maximum number of tunnels that one agent's start affects. Only clones of a machine have more, and their old
+/// tunnels then time out.
 const MAX_PER_INSTANCE: usize = 64;
 
 /// The node's tunnels.
@@ -26,8 +28,8 @@ pub(crate) struct Tunnels {
     /// The grace period while the node is draining. Zero means no deadline.
     drain: watch::Sender<Option<Duration>>,
     table: Mutex<Table>,
-    pub(in crate::upstream) suspended: Suspended,
-    /// Has a receiver for each draining tunnel that still takes requests.
+    pub(in crate::upstream) suspended: MemoryBudget,
+    /// A channel that has a receiver for each draining tunnel that still takes requests.
     serving: watch::Sender<()>,
 }
 
@@ -35,17 +37,19 @@ pub(crate) struct Tunnels {
 #[derive(Default)]
 struct Table {
     records: HashMap<BundleName, Arc<Tunnel>>,
+    /// The tunnels by the ticket secret of each of their resumable connections.
     by_ticket: HashMap<[u8; 16], Arc<Tunnel>>,
+    /// The tunnels by the name that their agent keeps across restarts.
     by_instance: BTreeSet<([u8; 16], BundleName)>,
 }
 
-/// Keeps a tunnel in the table. Dropping it closes any remaining lanes.
+/// A guard that keeps a tunnel in the table. Dropping it closes any remaining lanes.
 pub(in crate::upstream) struct Entry<'a> {
     tunnels: &'a Tunnels,
     pub(in crate::upstream) tunnel: Arc<Tunnel>,
 }
 
-/// Keeps a connection in its tunnel's record, and its ticket valid.
+/// A guard that keeps a connection in its tunnel's record, and its ticket valid.
 pub(in crate::upstream) struct Attached<'a> {
     tunnels: &'a Tunnels,
     tunnel: &'a Tunnel,
@@ -53,14 +57,18 @@ pub(in crate::upstream) struct Attached<'a> {
 }
 
 impl Tunnels {
+    /// Adds a tunnel to the table.
     pub(in crate::upstream) fn enter(&self, agent: &Arc<Agent>, target: Arc<Target>) -> Entry<'_> {
         let tunnel = Arc::new(Tunnel::new(agent.clone(), target));
         let mut table = self.table.lock();
         table.records.insert(agent.bundle, tunnel.clone());
-        table.by_instance.extend(agent.instance.map(|instance| (instance, agent.bundle)));
+        if let Some(instance) = agent.instance {
+            table.by_instance.insert((instance, agent.bundle));
+        }
         Entry { tunnels: self, tunnel }
     }
 
+    /// Adds a tunnel's own connection, or a lane, to its record.
     pub(in crate::upstream) fn attach<'a>(
         &'a self,
         tunnel: &'a Arc<Tunnel>,
@@ -68,7 +76,9 @@ impl Tunnels {
         from: SocketAddr,
         resumption: Option<Resumption>,
     ) -> Attached<'a> {
-        self.table.lock().by_ticket.extend(resumption.as_ref().map(|(secret, _)| (*secret, tunnel.clone())));
+        if let Some((secret, _)) = &resumption {
+            self.table.lock().by_ticket.insert(*secret, tunnel.clone());
+        }
         let connection = Arc::new(Connection { line: windows.line().clone(), from: from.ip(), resumption });
         tunnel.connections.lock().push(connection.clone());
         tunnel.agent.traffic.add(windows);
@@ -79,7 +89,7 @@ impl Tunnels {
         self.table.lock().records.get(&name).cloned()
     }
 
-    /// The connection that a ticket's secret resumes, and its tunnel.
+    /// Returns the connection that a ticket's secret resumes, and its tunnel.
     pub(in crate::upstream) fn by_ticket(&self, secret: [u8; 16]) -> Option<(Arc<Tunnel>, Arc<Connection>)> {
         let tunnel = self.table.lock().by_ticket.get(&secret)?.clone();
         let has_ticket =
@@ -102,7 +112,7 @@ impl Tunnels {
         }
     }
 
-    /// The tunnels whose own connection has not ended.
+    /// Returns the tunnels whose own connection has not ended.
     fn open(&self) -> Vec<Arc<Tunnel>> {
         let mut all = self.all();
         all.retain(|tunnel| !tunnel.line().link().is_closed());
@@ -118,7 +128,7 @@ impl Tunnels {
         self.drain.send_replace(Some(grace));
     }
 
-    /// Accepts tunnels again. Agents that were already told to drain still leave.
+    /// Accepts tunnels again. Agents that were already asked to drain still leave.
     pub(crate) fn admit(&self) {
         self.drain.send_replace(None);
     }
@@ -130,7 +140,7 @@ impl Tunnels {
 
     /// Waits until the node is draining.
     pub(in crate::upstream) async fn until_draining(&self) {
-        // Cannot fail: `self` is the sender.
+        // The wait cannot fail, because `self` holds the sender.
         let _ = self.draining().wait_for(Option::is_some).await.map(drop);
     }
 
@@ -139,7 +149,7 @@ impl Tunnels {
         let is_news = move |grace: &Option<Duration>| {
             grace.is_some_and(|grace| role < Role::Leaving || !grace.is_zero())
         };
-        // Cannot fail: `self` is the sender.
+        // The wait cannot fail, because `self` holds the sender.
         let _ = self.draining().wait_for(is_news).await.map(drop);
     }
 
@@ -153,19 +163,19 @@ impl Tunnels {
         self.serving.closed().await;
     }
 
-    /// The number of open tunnels, including draining ones.
+    /// Returns the number of open tunnels, including draining ones.
     pub(crate) fn count(&self) -> usize {
         self.open().len()
     }
 
-    /// The entries in all tables.
+    /// Returns the number of records and index entries, for the simulation's check that none leaks.
     #[cfg(feature = "simulation")]
     pub(crate) fn entries(&self) -> usize {
         let table = self.table.lock();
         table.records.len() + table.by_ticket.len() + table.by_instance.len()
     }
 
-    /// The ID, the agent and the number of listeners of each open tunnel.
+    /// Returns the ID, the agent and the number of listeners of each open tunnel.
     pub(crate) fn agents(&self) -> Vec<(TargetId, Arc<Agent>, usize)> {
         self.open()
             .iter()
@@ -173,34 +183,34 @@ impl Tunnels {
             .collect()
     }
 
-    /// The tunnels that the registry has no upstreams for, but that are suspended or still have streams.
+    /// Returns the tunnels that the registry has no upstreams for, but that are suspended or still have streams.
     pub(crate) fn unrouted(&self) -> Vec<Arc<Target>> {
         self.all().iter().filter(|tunnel| tunnel.is_unrouted()).map(|tunnel| tunnel.target.clone()).collect()
     }
 
-    /// Whether the agent's tunnel is suspended.
+    /// Returns whether the agent's tunnel is suspended.
     pub(crate) fn is_suspended(&self, agent: &Agent) -> bool {
         self.get(agent.bundle).is_some_and(|tunnel| tunnel.line().is_suspended())
     }
 
     /// Drains one tunnel, or closes it if it is suspended. Returns `false` if it does not exist.
     pub(crate) fn drain_one(&self, id: TargetId) -> bool {
-        self.table
-            .lock()
-            .records
-            .values()
-            .find(|tunnel| tunnel.target.id() == id)
-            .map(|tunnel| tunnel.kick())
-            .is_some()
+        let table = self.table.lock();
+        let Some(tunnel) = table.records.values().find(|tunnel| tunnel.target.id() == id) else {
+            return false;
+        };
+        tunnel.kick();
+        true
     }
 
-    /// Drains whole tunnels until they add up to `step` listeners, and returns their number of listeners. With the tunnels
-    /// that are leaving already, they never have more than `max`.
+    /// Drains whole tunnels until they add up to `step` listeners, and returns their number of listeners. Together with
+    /// the tunnels that are leaving already, they never have more than `max`.
     pub(in crate::upstream) fn shed(&self, step: usize, max: usize) -> usize {
         let routed = self.open().into_iter().filter(|tunnel| !tunnel.line().is_suspended());
         let (mut tunnels, leaving): (Vec<_>, Vec<_>) =
             routed.partition(|tunnel| tunnel.line().role() < Role::Leaving);
         let max = max.saturating_sub(leaving.iter().map(|tunnel| tunnel.listeners()).sum());
+
         let mut going = 0;
         // Shuffle, so that the same tunnels are not always picked.
         tunnels.shuffle(&mut rand::rng());

@@ -1,4 +1,5 @@
-//! Rebalancing. A node with more than its share of agents gradually moves some to other nodes, make-before-break.
+//! Rebalancing, by which a node with more than its share of agents gradually moves some to other nodes. An agent
+//! connects to its new node before it leaves this one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,19 +13,20 @@ use crate::peer::readiness::count_ready;
 use crate::route::{Links, Registry};
 use crate::upstream::inventory::Tunnels;
 
-/// Interval between balance checks.
+/// The interval between balance checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's load above its share, in upstreams.
 #[derive(Debug, PartialEq)]
 struct Excess {
-    /// Shedding more would only move the imbalance.
+    /// The whole excess. Shedding more would only move the imbalance.
     total: usize,
     /// The part to shed in this interval.
     step: usize,
 }
 
-/// The excess, given `local` upstreams on this node and `total` across `nodes` active nodes.
+/// Returns the excess, given `local` upstreams on this node and `total` across `nodes` active nodes, or `None` if the
+/// node should shed nothing.
 fn excess(config: &RebalanceConfig, local: usize, total: u64, nodes: usize) -> Option<Excess> {
     if config.threshold <= 0.0 || nodes < 2 || local < config.min_conns as usize || total == 0 {
         return None;
@@ -76,7 +78,7 @@ mod tests {
         assert_eq!(excess(&config, 120, 300, 3), 10, "at the threshold");
         assert_eq!(excess(&config, 119, 300, 3), 0, "below it");
         assert_eq!(excess(&config, 12, 20, 2), 1, "the rate rounds up to one");
-        // Edge cases: no upstreams, a single node, below `min_conns`, and a zero rate.
+        // The edge cases are no upstreams, a single node, fewer than `min_conns`, and a zero rate.
         assert_eq!(excess(&config, 0, 0, 3), 0);
         assert_eq!(excess(&config, 100, 100, 1), 0);
         assert_eq!(excess(&config, 9, 9, 3), 0);

@@ -1,4 +1,4 @@
-//! Agent handshake: HTTP/1.1 up to the 101 response, or an HTTP error on rejection.
+//! The upstream port's listener and its lifetime. It serves HTTP/1.1 on each connection until the handshake is over.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -9,18 +9,22 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, he
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use piko_net::limiter::StateHandle;
 use piko_net::tls::VerifiedClient;
 use piko_net::{AcceptedConnection, ConnLimits, Port, Reason};
 use piko_tunnel::agent_info::AgentInfo;
 use piko_tunnel::control::NOT_PERMITTED;
-use piko_tunnel::handshake::{self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, YAMUX_PATH};
+use piko_tunnel::handshake::{
+    self, AGENT_ID, AGENT_VERSION, BUNDLE, LANES, NODES, PARK, TRACES, Upgrade, YAMUX_PATH,
+};
 use piko_tunnel::io::Io;
 use piko_tunnel::limits;
 use piko_tunnel::resume::handshake::{RESUMABLE, RESUME, STARTED};
 use piko_wire::headers;
 use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -35,37 +39,39 @@ use crate::route::target::Targets;
 use crate::route::{Links, Router};
 use crate::runtime::tls::Acceptor;
 use crate::snapshot::Current;
-use crate::upstream::agent::Agent;
+use crate::upstream::agent::{Agent, Grant};
 use crate::upstream::control::siblings;
-use crate::upstream::handshake::{Rejection, authenticate, occupy, pacing, park, raw};
+use crate::upstream::handshake::{Rejection, authenticate, count_connection, into_tunnel_io, pacing, park};
 use crate::upstream::inventory::Reporter;
 use crate::upstream::session::{Lane, LaneRejection, primary};
-use crate::upstream::state::{Shared, UpstreamOptions, cluster_size};
+use crate::upstream::state::{PortState, UpstreamOptions, cluster_size};
 use crate::upstream::{resume, yamux};
 
-/// Maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's overhead,
-/// the task fits the allocator's 2,560-byte size class.
+/// The maximum size in bytes of a tunnel's future, which stays allocated while the tunnel is idle. With tokio's
+/// overhead, the task fits the allocator's 2,560-byte size class.
 const MAX_TUNNEL: usize = 2_448;
 /// How long to wait for aborted tasks to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
-/// Agents send their handshake immediately. Until it completes, a full port may evict the connection.
+/// The timeouts of a handshake, which agents send immediately. Until it completes, a full port may evict the
+/// connection.
 const LIMITS: ConnLimits = ConnLimits {
     first_byte: Some(Duration::from_secs(2)),
     tls: Duration::from_secs(5),
     head: Some(limits::HANDSHAKE_TIMEOUT),
-    // Applies after a rejection.
+    // A connection can be idle only after a rejection.
     idle: Some(Duration::from_secs(2)),
-    // Follows from the tunnel's settings.
+    // `serve_handshake` derives this from the tunnel's settings.
     write: None,
     http: true,
 };
 
 /// The upstream port. Everything it started ends with [`UpstreamPort::stop`].
 pub(crate) struct UpstreamPort {
-    shared: Arc<Shared>,
+    shared: Arc<PortState>,
     port: Port,
-    /// Rebalancing and the plugin watcher, which run while the port is accepting.
+    /// The tasks that rebalance, watch the plugins and publish the cluster's size while the port is accepting.
     background: TaskTracker,
+    /// Cancelled when the port stops accepting agents.
     accepting: CancellationToken,
 }
 
@@ -85,7 +91,7 @@ impl UpstreamPort {
     /// Starts everything but the listener.
     pub(crate) fn start(port: Port, options: UpstreamOptions, parts: UpstreamParts) -> UpstreamPort {
         let UpstreamParts { registry, router, table, links, targets, snapshot, events, metrics } = parts;
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PortState {
             options,
             registry,
             router,
@@ -94,7 +100,7 @@ impl UpstreamPort {
             events,
             metrics,
             abort: CancellationToken::new(),
-            tunnels: TaskTracker::new(),
+            tasks: TaskTracker::new(),
             replaced: Reporter::new(links.clone()),
             sibling_queries: tokio::sync::Semaphore::new(siblings::MAX_QUERIES),
             links,
@@ -103,32 +109,34 @@ impl UpstreamPort {
         });
         let accepting = CancellationToken::new();
         let upstream = UpstreamPort { shared, port, background: TaskTracker::new(), accepting };
-        let Shared { options, registry, snapshot, reloads, .. } = &*upstream.shared;
-        let snapshot = snapshot.clone();
-        let reloads = reloads.clone();
-        let stop = upstream.accepting.clone();
-        upstream.background.spawn(async move {
-            stop.run_until_cancelled(reloads.watch_plugins(move || snapshot.load().plugins.current())).await;
-        });
-        let publish = cluster_size::publish(table, upstream.shared.cluster_size.clone());
-        upstream.background.spawn(upstream.accepting.clone().run_until_cancelled_owned(publish));
-        if options.rebalance.threshold > 0.0 {
-            let config = options.rebalance.clone();
-            let stop = upstream.accepting.clone();
-            let tunnels = options.tunnels.clone();
-            let registry = registry.clone();
-            upstream.background.spawn(rebalance::run(
-                config,
-                tunnels,
-                registry,
-                upstream.shared.links.clone(),
-                stop,
-            ));
-        }
+        upstream.spawn_background(table);
         upstream
     }
 
-    /// Accepts agents.
+    fn spawn_background(&self, table: Arc<Table>) {
+        let shared = &self.shared;
+        let snapshot = shared.snapshot.clone();
+        let reloads = shared.reloads.clone();
+        let stop = self.accepting.clone();
+        self.background.spawn(async move {
+            stop.run_until_cancelled(reloads.watch_plugins(move || snapshot.load().plugins.current())).await;
+        });
+
+        let publish = cluster_size::publish(table, shared.cluster_size.clone());
+        self.background.spawn(self.accepting.clone().run_until_cancelled_owned(publish));
+
+        if shared.options.rebalance.threshold > 0.0 {
+            self.background.spawn(rebalance::run(
+                shared.options.rebalance.clone(),
+                shared.options.tunnels.clone(),
+                shared.registry.clone(),
+                shared.links.clone(),
+                self.accepting.clone(),
+            ));
+        }
+    }
+
+    /// Starts accepting agents on `listener`.
     pub(crate) fn listen(&self, listener: TcpListener) -> std::io::Result<()> {
         // Tunnels are few and long-lived, so assign them to workers round-robin.
         let workers = self.shared.options.workers.clone();
@@ -143,6 +151,7 @@ impl UpstreamPort {
         })
     }
 
+    /// Returns the handle through which the proxy port passes agents to this port.
     pub(crate) fn handoff(&self) -> AgentHandoff {
         AgentHandoff { shared: self.shared.clone(), port: self.port.clone() }
     }
@@ -153,7 +162,7 @@ impl UpstreamPort {
         Box::new(move || reloads.notify())
     }
 
-    /// Stops accepting agents and tells connected ones to move to another node.
+    /// Stops accepting agents, and asks the connected ones to move to another node.
     pub(crate) fn drain(&self, grace: Duration) {
         self.accepting.cancel();
         self.port.close();
@@ -162,8 +171,8 @@ impl UpstreamPort {
 
     /// Waits until all agents have left.
     pub(crate) async fn drained(&self) {
-        self.shared.tunnels.close();
-        self.shared.tunnels.wait().await;
+        self.shared.tasks.close();
+        self.shared.tasks.wait().await;
     }
 
     /// Waits until no Go agent depends on this node for its requests.
@@ -183,10 +192,10 @@ impl UpstreamPort {
     }
 }
 
-/// Takes over agents that connect through the proxy port.
+/// A handle that takes over the agents that connect through the proxy port.
 #[derive(Clone)]
 pub(crate) struct AgentHandoff {
-    shared: Arc<Shared>,
+    shared: Arc<PortState>,
     port: Port,
 }
 
@@ -205,7 +214,7 @@ impl AgentHandoff {
         });
     }
 
-    /// Whether the upstream port still accepts agents.
+    /// Returns whether the upstream port still accepts agents.
     #[cfg(feature = "simulation")]
     pub(crate) fn is_accepting(&self) -> bool {
         !self.port.tasks().is_closed()
@@ -213,17 +222,18 @@ impl AgentHandoff {
 
     /// Serves a connection that has no socket.
     #[cfg(feature = "simulation")]
-    pub(crate) fn adopt_simulated(&self, io: impl Io, from: SocketAddr, watch: StateHandle) {
+    pub(crate) fn adopt_simulated(&self, io: impl Io, from: SocketAddr, conn_state: StateHandle) {
         // This stands in for the timeouts of `Conn`.
         let connection = tokio::time::timeout(
             LIMITS.first_byte.unwrap_or_default(),
-            serve_http(io, from, None, watch, self.shared.clone()),
+            serve_http(io, from, None, conn_state, self.shared.clone()),
         );
         self.port.tasks().spawn(self.shared.abort.clone().run_until_cancelled_owned(connection));
     }
 }
 
-async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
+/// Reads the PROXY protocol header if a trusted load balancer sends one, and then serves the handshake.
+async fn serve_connection(accepted: AcceptedConnection, shared: Arc<PortState>) {
     let is_load_balancer = {
         let snapshot = shared.snapshot.load();
         snapshot.config.upstream.proxy_protocol && snapshot.trusted_proxies.contains(accepted.from.ip())
@@ -234,33 +244,34 @@ async fn serve_connection(accepted: AcceptedConnection, shared: Arc<Shared>) {
 }
 
 /// Serves HTTP/1.1 until the connection is upgraded or rejected.
-async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: Arc<Shared>) {
+async fn serve_handshake(accepted: AcceptedConnection, tls: &Acceptor, shared: Arc<PortState>) {
     let (_, accepted_at) = accepted.permit.state();
     if !pacing::wait_for_turn(accepted_at).await {
         return accepted.permit.counts().record(Reason::SlowHead, &"too many agents are connecting at once");
     }
+
     let limits = ConnLimits { write: Some(shared.options.tunnel.max_outage()), ..LIMITS };
     let Some(conn) = tls.open(accepted, limits).await else { return };
     let addr = conn.from();
-    let watch = conn.watch();
+    let conn_state = conn.watch();
     let client = tls.client(&conn).map(Arc::new);
-    serve_http(conn, addr, client, watch, shared).await;
+    serve_http(conn, addr, client, conn_state, shared).await;
 }
 
 async fn serve_http(
     conn: impl Io,
     addr: SocketAddr,
     client: Option<Arc<VerifiedClient>>,
-    watch: StateHandle,
-    shared: Arc<Shared>,
+    conn_state: StateHandle,
+    shared: Arc<PortState>,
 ) {
     let service = service_fn(move |mut request: Request<Incoming>| {
         if let Some(client) = &client {
             request.extensions_mut().insert(client.clone());
         }
         let shared = shared.clone();
-        let watch = watch.clone();
-        async move { Ok::<_, std::convert::Infallible>(handle_handshake(request, addr, watch, shared).await) }
+        let conn_state = conn_state.clone();
+        async move { Ok::<_, std::convert::Infallible>(handle_handshake(request, addr, conn_state, shared).await) }
     });
     let connection = hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
@@ -274,8 +285,9 @@ async fn serve_http(
     }
 }
 
-/// The response to `piko forward`, which has dialed this port or `proxy.agent_host`.
-fn redirect_client(endpoint: &str, shared: &Shared) -> Rejection {
+/// Returns the rejection for `piko forward`, which has dialed this port or `proxy.agent_host` instead of the proxy
+/// port.
+fn redirect_client(endpoint: &str, shared: &PortState) -> Rejection {
     let refusal = handshake::Refusal::NotFound;
     let snapshot = shared.snapshot.load();
     let url = endpoint
@@ -290,80 +302,98 @@ fn redirect_client(endpoint: &str, shared: &Shared) -> Rejection {
     )
 }
 
+/// Responds to one handshake, with a 101 or an error. After a 101, a task of its own takes over the connection.
 async fn handle_handshake(
-    mut request: Request<Incoming>,
+    request: Request<Incoming>,
     addr: SocketAddr,
-    watch: StateHandle,
-    shared: Arc<Shared>,
+    conn_state: StateHandle,
+    shared: Arc<PortState>,
 ) -> Response<Full<Bytes>> {
-    let reject = |Rejection { status, code, message }: Rejection| {
-        shared.metrics.upstream.handshake_refused(code);
-        refuse(status, code, &message)
-    };
-    // Only browsers send `Origin`, and a page could listen on an open port that its visitor can reach. A matching `Host`
-    // proves nothing, since DNS rebinding lets the page choose both.
+    match dispatch(request, addr, conn_state, &shared).await {
+        Ok(response) => response,
+        Err(Rejection { status, code, message }) => {
+            shared.metrics.upstream.handshake_refused(code);
+            refuse(status, code, &message)
+        }
+    }
+}
+
+/// Passes a handshake on by its kind: that of a Go agent, a resumption, or a new tunnel or lane.
+async fn dispatch(
+    request: Request<Incoming>,
+    addr: SocketAddr,
+    conn_state: StateHandle,
+    shared: &Arc<PortState>,
+) -> Result<Response<Full<Bytes>>, Rejection> {
+    // Only browsers send `Origin`, and a page could listen on an open port that its visitor can reach. A matching
+    // `Host` proves nothing, since DNS rebinding lets the page choose both.
     if request.headers().contains_key(header::ORIGIN) {
-        return reject(Rejection::new(StatusCode::FORBIDDEN, NOT_PERMITTED, "origin not permitted"));
+        return Err(Rejection::new(StatusCode::FORBIDDEN, NOT_PERMITTED, "origin not permitted"));
     }
     if request.uri().path().starts_with(YAMUX_PATH) {
-        // Boxed to keep the future of other handshakes small.
-        let accepted = Box::pin(yamux::accept(request, addr, watch, shared.clone())).await;
-        return accepted.map_or_else(reject, switch_protocols);
+        // This future is boxed to keep that of other handshakes small.
+        return Box::pin(yamux::accept(request, addr, conn_state, shared.clone()))
+            .await
+            .map(switch_protocols);
     }
     if let Some(endpoint) = request.uri().path().strip_prefix(handshake::TCP_PATH) {
-        return reject(redirect_client(endpoint, &shared));
+        return Err(redirect_client(endpoint, shared));
     }
-    let kind = match handshake::requested(&request) {
-        Ok(kind) => kind,
-        Err(refusal) => return reject(Rejection::new(refusal.status(), refusal.code(), refusal.to_string())),
-    };
+
+    let kind = handshake::requested(&request)
+        .map_err(|refusal| Rejection::new(refusal.status(), refusal.code(), refusal.to_string()))?;
     if request.headers().contains_key(RESUME) {
-        let accepted = Box::pin(resume::accept(request, kind, addr, watch, shared.clone())).await;
-        return accepted.map_or_else(reject, switch_protocols);
+        return Box::pin(resume::accept(request, kind, addr, conn_state, shared.clone()))
+            .await
+            .map(switch_protocols);
     }
-    let admitted = match authenticate(request.headers(), &shared).await {
-        Ok(admitted) => admitted.with_certificate_of(&request),
-        Err(rejection) => return reject(rejection),
-    };
+
+    let grant = authenticate(request.headers(), shared).await?.with_certificate_of(&request);
     shared.replaced.report(
         request.headers(),
         &shared.options.node_id,
         &shared.options.tunnels,
         &shared.abort,
     );
-    // Checked after authentication, so that unauthenticated peers cannot probe for node IDs.
+    accept(request, kind, addr, grant, &conn_state, shared)
+}
+
+/// Responds to an authenticated request for a new tunnel or lane. A connection that this node has no use for is parked,
+/// or gets a 409.
+fn accept(
+    mut request: Request<Incoming>,
+    kind: Upgrade,
+    addr: SocketAddr,
+    grant: Grant,
+    conn_state: &StateHandle,
+    shared: &Arc<PortState>,
+) -> Result<Response<Full<Bytes>>, Rejection> {
+    let may_park = request.headers().contains_key(PARK);
+    // This check follows authentication, so that unauthenticated peers cannot probe for node IDs.
     if handshake::is_known(request.headers(), shared.options.node_id.as_str()) {
         shared.metrics.upstream.handshake_refused("already_connected");
-        if request.headers().contains_key(PARK) && park::has_other_node(request.headers(), &shared) {
-            return switch_protocols(park::accept(request, kind, &watch, &shared));
+        if may_park && park::has_other_node(request.headers(), shared) {
+            return Ok(switch_protocols(park::accept(request, kind, conn_state, shared)));
         }
-        return refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node");
+        return Ok(refuse(StatusCode::CONFLICT, "already_connected", "this agent has a tunnel to this node"));
     }
-    let lane = match Lane::requested(request.headers(), &shared.options.tunnels).transpose() {
+    let lane = match Lane::requested(request.headers(), &shared.options.tunnels) {
         Ok(lane) => lane,
-        Err(LaneRejection::Unknown) if request.headers().contains_key(PARK) => {
-            return switch_protocols(park::accept(request, kind, &watch, &shared));
+        Err(LaneRejection::Unknown) if may_park => {
+            return Ok(switch_protocols(park::accept(request, kind, conn_state, shared)));
         }
         Err(rejection) => {
             let message = "no lane for this worker; the tunnel continues without it";
-            return refuse(StatusCode::CONFLICT, rejection.code(), message);
+            return Ok(refuse(StatusCode::CONFLICT, rejection.code(), message));
         }
     };
-    if let Err(rejection) = occupy(&watch, &admitted, &shared) {
-        return reject(rejection);
-    }
-    let agent_header = |name| agent_header(request.headers(), name);
-    let agent = Arc::new(Agent {
-        id: agent_header(AGENT_ID).unwrap_or_else(|| addr.to_string()),
-        version: agent_header(AGENT_VERSION),
-        info: AgentInfo::read(request.headers()),
-        can_resume: request.headers().contains_key(RESUMABLE),
-        instance: admitted.instance(request.headers()),
-        ..Agent::new(addr, admitted)
-    });
+
+    count_connection(conn_state, &grant, shared)?;
+    let agent = Arc::new(describe_agent(request.headers(), addr, grant));
     if request.headers().contains_key(STARTED) {
         shared.replaced.report_start(&agent, &shared.options.tunnels, &shared.abort);
     }
+
     let upgrade = hyper::upgrade::on(&mut request);
     let mut headers = handshake::accepted(kind, request.headers(), shared.options.node_id.as_str());
     if shared.options.traces {
@@ -372,16 +402,28 @@ async fn handle_handshake(
     if lane.is_none() {
         headers.insert(LANES, HeaderValue::from(shared.options.workers.count()));
         headers.insert(NODES, HeaderValue::from(*shared.cluster_size.borrow()));
-        headers.insert(BUNDLE, agent.bundle.write());
+        headers.insert(BUNDLE, agent.bundle.to_header());
     }
-    // A separate task, because this one ends as soon as hyper has sent the 101.
-    let tunnels = shared.tunnels.clone();
+    conn_state.set_task(spawn_session(upgrade, kind, agent, lane, shared.clone()));
+    Ok(switch_protocols(headers))
+}
+
+/// Starts the task that runs `lane`, or else a new tunnel. The handshake's own task ends as soon as hyper has sent the
+/// 101.
+fn spawn_session(
+    upgrade: OnUpgrade,
+    kind: Upgrade,
+    agent: Arc<Agent>,
+    lane: Option<Lane>,
+    shared: Arc<PortState>,
+) -> AbortHandle {
+    let tasks = shared.tasks.clone();
     let tunnel = async move {
         let upgraded = match upgrade.await {
             Ok(upgraded) => upgraded,
             Err(e) => return debug!(agent.addr = %agent.addr, error = %e, "agent left during its upgrade"),
         };
-        let io = raw(upgraded, kind, &shared.options.tunnel).await;
+        let io = into_tunnel_io(upgraded, kind, &shared.options.tunnel).await;
         let Some((io, resumption)) = resume::greet(io, &agent, &shared).await else { return };
         match lane {
             Some(lane) => lane.run(io, agent.addr, resumption, &shared).await,
@@ -389,8 +431,19 @@ async fn handle_handshake(
         }
     };
     debug_assert!(size_of_val(&tunnel) <= MAX_TUNNEL, "{} bytes", size_of_val(&tunnel));
-    watch.set_task(tunnels.spawn(tunnel).abort_handle());
-    switch_protocols(headers)
+    tasks.spawn(tunnel).abort_handle()
+}
+
+/// Reads what an agent reports about itself in its handshake.
+fn describe_agent(headers: &HeaderMap, addr: SocketAddr, grant: Grant) -> Agent {
+    Agent {
+        id: agent_header(headers, AGENT_ID).unwrap_or_else(|| addr.to_string()),
+        version: agent_header(headers, AGENT_VERSION),
+        info: AgentInfo::read(headers),
+        can_resume: headers.contains_key(RESUMABLE),
+        instance: grant.instance(headers),
+        ..Agent::new(addr, grant)
+    }
 }
 
 fn switch_protocols(headers: HeaderMap) -> Response<Full<Bytes>> {
@@ -406,6 +459,7 @@ fn agent_header(headers: &HeaderMap, name: HeaderName) -> Option<String> {
     (value.len() <= 128).then(|| value.to_owned())
 }
 
+/// Builds an error response, after which the connection closes.
 fn refuse(status: StatusCode, code: &'static str, message: &str) -> Response<Full<Bytes>> {
     let body = serde_json::json!({ "error": message, "code": code }).to_string();
     let mut response = Response::new(Full::new(Bytes::from(body)));

@@ -1,5 +1,7 @@
-//! The node's side of resumption. The node that accepts the new connection authenticates the agent. The tunnel's owner,
-//! which may be another, checks the ticket.
+//! The node's side of resumption, which continues a tunnel on a new connection.
+//!
+//! The node that accepts the connection authenticates the agent (`accept.rs`). The tunnel's owner checks the ticket
+//! (`owner.rs`). If those are different nodes, `relay.rs` carries the connection between them.
 
 mod accept;
 mod owner;

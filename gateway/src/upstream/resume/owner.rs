@@ -17,13 +17,14 @@ use crate::snapshot::Current;
 use crate::upstream::agent::Agent;
 use crate::upstream::handshake::Rejection;
 use crate::upstream::inventory::{Resumption, Tunnels};
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
-/// Issues a ticket for a new tunnel or lane, if both ends support resumption.
+/// Issues a ticket for a new tunnel or lane, if both ends support resumption. Returns the stream to run the session on,
+/// or `None` if the greeting could not be sent.
 pub(in crate::upstream) async fn greet(
     mut io: BoxIo,
     agent: &Agent,
-    shared: &Shared,
+    shared: &PortState,
 ) -> Option<(BoxIo, Option<Resumption>)> {
     if !agent.can_resume || !shared.options.tunnel.resume {
         return Some((io, None));
@@ -38,7 +39,7 @@ pub(in crate::upstream) async fn greet(
 /// An authenticated request to resume.
 pub(super) struct ResumeAttempt {
     pub(super) request: ResumeRequest,
-    /// See `Grant::principal`.
+    /// The digest of the agent's tenant and subject, from `Grant::principal`.
     pub(super) principal: String,
     pub(super) from: IpAddr,
     pub(super) is_relayed: bool,
@@ -49,10 +50,11 @@ pub(super) struct Permitted {
     handle: ResumeHandle,
     offsets: Offsets,
     greeting: Greeting,
-    /// Set if the tunnel may only finish its open streams.
+    /// The connection's state, if it must be retired because it may only finish its open streams.
     unadmitted: Option<Arc<Line>>,
 }
 
+/// Returns the HTTP error for an attempt that the owner refuses.
 pub(super) fn rejection(error: ResumeError) -> Rejection {
     match error {
         ResumeError::Closed => {
@@ -63,16 +65,20 @@ pub(super) fn rejection(error: ResumeError) -> Rejection {
 }
 
 impl ResumeAttempt {
-    /// Somebody else's tunnel counts as closed, so that a response does not confirm a secret.
+    /// Decides whether the attempt may resume its tunnel. Another principal's tunnel counts as closed, so that the
+    /// response does not confirm a secret.
     pub(super) fn check(&self, tunnels: &Tunnels, snapshot: &Current) -> Result<Permitted, ResumeError> {
-        let found = tunnels.by_ticket(self.request.ticket.secret);
-        let (_, connection) = found
-            .filter(|(tunnel, _)| tunnel.agent.admitted.principal() == self.principal)
-            .ok_or(ResumeError::Closed)?;
+        let (tunnel, connection) =
+            tunnels.by_ticket(self.request.ticket.secret).ok_or(ResumeError::Closed)?;
+        if tunnel.agent.grant.principal() != self.principal {
+            return Err(ResumeError::Closed);
+        }
+
         let handle = connection.handle().ok_or(ResumeError::Closed)?.clone();
         let received = handle.received();
         let offsets = Offsets::new(self.request.attempt, self.request.received, received);
         handle.check(offsets)?;
+
         let has_moved = connection.from.to_canonical() != self.from.to_canonical();
         // A plugin may have admitted the listeners by the previous address.
         let has_hook = snapshot.load().plugins.current().is_some_and(|chain| chain.has(Hook::Listen));
@@ -90,10 +96,13 @@ impl Permitted {
     /// Moves the tunnel to `io`, unless another attempt has won. The receiver completes when `io` is closed.
     pub(super) async fn attach(&mut self, mut io: BoxIo) -> Option<oneshot::Receiver<()>> {
         self.greeting.send(&mut io).await.ok()?;
-        self.unadmitted.take().inspect(|line| line.advance(Role::Retired));
+        if let Some(line) = self.unadmitted.take() {
+            line.advance(Role::Retired);
+        }
         self.handle.resume(io, self.offsets).inspect_err(|error| debug!(%error, "failed to resume")).ok()
     }
 
+    /// Closes the attached connection, unless a later attempt has replaced it.
     pub(super) fn disconnect(&self) {
         self.handle.disconnect(self.offsets);
     }

@@ -1,4 +1,5 @@
-//! A resumed connection that reached another node than the tunnel's owner. It travels as one stream of their peer link.
+//! The relay of a resumed connection that has reached a node other than the tunnel's owner. The connection travels as
+//! one stream of their peer link.
 
 use std::sync::Arc;
 
@@ -21,11 +22,12 @@ use crate::route::InFlight;
 use crate::snapshot::Current;
 use crate::upstream::handshake::Rejection;
 use crate::upstream::inventory::Tunnels;
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
-/// What the relaying node has established: `PRINCIPAL ADDRESS`. The token does not cross the link.
+/// The header with what the relaying node has established, as `PRINCIPAL ADDRESS`. The token does not cross the link.
 const AGENT: HeaderName = HeaderName::from_static("x-piko-agent");
 
+/// The relaying node's stream to the owner.
 pub(super) struct TunnelRelay {
     stream: TunnelStream,
     /// Keeps the link's lane open.
@@ -37,29 +39,18 @@ impl TunnelRelay {
     pub(super) async fn open(
         attempt: &ResumeAttempt,
         tenant: &Tenant,
-        shared: &Shared,
+        shared: &PortState,
     ) -> Result<TunnelRelay, Rejection> {
-        let links = &shared.links;
-        let Some(owner) = attempt.request.ticket.owner.parse().ok().filter(|id| links.is_member(id)) else {
-            if !shared.router.has_joined() {
-                return Err(Rejection::new(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "node_unreachable",
-                    "this node has not joined its cluster yet",
-                ));
-            }
-            return Err(Rejection::new(
-                StatusCode::GONE,
-                UNKNOWN_OWNER,
-                "the tunnel's node is not in this cluster",
-            ));
-        };
+        let owner = attempt.request.ticket.owner.parse().ok().filter(|id| shared.links.is_member(id));
+        let Some(owner) = owner else { return Err(unknown_owner(shared)) };
+
         let open = async {
             let link = shared.router.link(&owner, tenant)?;
             let (lane, _) = link.target().open().await;
-            let request = Request::post(format!("http://piko{PREFIX}{RESUME_PATH}"));
-            let mut request =
-                request.header(AGENT, format!("{} {}", attempt.principal, attempt.from)).body(()).ok()?;
+            let mut request = Request::post(format!("http://piko{PREFIX}{RESUME_PATH}"))
+                .header(AGENT, format!("{} {}", attempt.principal, attempt.from))
+                .body(())
+                .ok()?;
             request.headers_mut().extend(attempt.request.headers());
             let opener = lane.transport.opener();
             let (response, send) = opener.ready().await.ok()?.send_request(request, false).ok()?;
@@ -87,6 +78,7 @@ impl TunnelRelay {
             reset.await;
             sleep(FLUSH_DELAY).await;
         };
+
         let (mut from_agent, mut to_agent) = split(agent);
         let (mut from_owner, mut to_owner) = split(&mut self.stream);
         let inbound = async {
@@ -103,21 +95,36 @@ impl TunnelRelay {
     }
 }
 
-/// The owner's end of a relay.
+/// Returns the rejection for a ticket whose owner is no member of the cluster, as far as this node knows.
+fn unknown_owner(shared: &PortState) -> Rejection {
+    if !shared.router.has_joined() {
+        let message = "this node has not joined its cluster yet";
+        return Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "node_unreachable", message);
+    }
+    Rejection::new(StatusCode::GONE, UNKNOWN_OWNER, "the tunnel's node is not in this cluster")
+}
+
+/// Serves the owner's end of a relay: decides on the attempt, and continues the tunnel on the stream.
 pub(crate) async fn serve_relayed(incoming: Incoming, tunnels: Arc<Tunnels>, snapshot: Current) {
     let Incoming { request, mut respond } = incoming;
-    let Some(attempt) = read(request.headers()) else { return respond.send_reset(Reason::PROTOCOL_ERROR) };
+    let Some(attempt) = read_attempt(request.headers()) else {
+        return respond.send_reset(Reason::PROTOCOL_ERROR);
+    };
     let decision = attempt.check(&tunnels, &snapshot);
     let mut response = Response::new(());
     if let Err(error) = &decision {
         *response.status_mut() = rejection(*error).status;
     }
-    if let (Ok(send), Ok(mut permitted)) = (respond.send_response(response, decision.is_err()), decision) {
+
+    let sent = respond.send_response(response, decision.is_err());
+    if let Ok(send) = sent
+        && let Ok(mut permitted) = decision
+    {
         permitted.attach(Box::new(TunnelStream::new(send, request.into_body(), Bytes::new()))).await;
     }
 }
 
-fn read(headers: &HeaderMap) -> Option<ResumeAttempt> {
+fn read_attempt(headers: &HeaderMap) -> Option<ResumeAttempt> {
     let (principal, from) = headers.get(AGENT)?.to_str().ok()?.split_once(' ')?;
     let request = ResumeRequest::read(headers)?;
     Some(ResumeAttempt {

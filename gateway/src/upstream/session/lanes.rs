@@ -1,8 +1,8 @@
 //! The lanes of an agent's tunnel: up to one per worker, and bulk lanes.
 //!
-//! A tunnel runs on one worker, but its clients are on all of them. A busy agent therefore opens extra connections (lanes)
-//! under the tunnel's bundle name. A worker with a lane sends its requests over it without waking another thread
-//! or sharing a lock. All lanes together count as one upstream.
+//! A tunnel runs on one worker, but its clients are on all of them. A busy agent therefore opens extra connections
+//! (lanes) under the tunnel's bundle name. A worker with a lane sends its requests over it without waking another
+//! thread or sharing a lock. All lanes together count as one upstream.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::route::lane;
 use crate::runtime::workers;
 use crate::upstream::agent::BundleName;
 use crate::upstream::inventory::{Resumption, Tunnel, Tunnels};
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
 /// A lane whose handshake is accepted.
 pub(crate) struct Lane {
@@ -29,7 +29,7 @@ pub(crate) struct Lane {
 /// The reason a lane is rejected. The agent retries or continues without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LaneRejection {
-    /// No such bundle on this node: a load balancer picked another node, or the tunnel is gone.
+    /// This node has no such bundle: a load balancer picked another node, or the tunnel is gone.
     Unknown,
     /// The tunnel is suspended, or gets no new streams.
     Unavailable,
@@ -47,18 +47,22 @@ impl LaneRejection {
 }
 
 impl Lane {
-    /// Looks up the bundle named in a handshake. Returns `None` if the handshake is for a new tunnel instead of a lane.
-    pub(crate) fn requested(headers: &HeaderMap, tunnels: &Tunnels) -> Option<Result<Lane, LaneRejection>> {
-        let tunnel = BundleName::parse(headers.get(BUNDLE)?).and_then(|name| tunnels.get(name));
+    /// Looks up the bundle named in a handshake. Returns `Ok(None)` if the handshake is for a new tunnel instead of a
+    /// lane.
+    pub(crate) fn requested(headers: &HeaderMap, tunnels: &Tunnels) -> Result<Option<Lane>, LaneRejection> {
+        let Some(bundle) = headers.get(BUNDLE) else { return Ok(None) };
+        let tunnel =
+            BundleName::parse(bundle).and_then(|name| tunnels.get(name)).ok_or(LaneRejection::Unknown)?;
+        let worker = workers::current().ok_or(LaneRejection::Unknown)?;
+        if !tunnel.target.accepts() {
+            return Err(LaneRejection::Unavailable);
+        }
+
         let is_bulk = headers.contains_key(BULK);
-        Some(match tunnel.zip(workers::current()) {
-            Some((tunnel, _)) if !tunnel.target.accepts() => Err(LaneRejection::Unavailable),
-            Some((tunnel, worker)) if is_bulk || !tunnel.target.has_lane(worker) => {
-                Ok(Lane { tunnel, is_bulk })
-            }
-            Some(_) => Err(LaneRejection::Taken),
-            None => Err(LaneRejection::Unknown),
-        })
+        if !is_bulk && tunnel.target.has_lane(worker) {
+            return Err(LaneRejection::Taken);
+        }
+        Ok(Some(Lane { tunnel, is_bulk }))
     }
 
     /// Runs the lane from the handshake to its end.
@@ -67,7 +71,7 @@ impl Lane {
         io: BoxIo,
         from: SocketAddr,
         resumption: Option<Resumption>,
-        shared: &Shared,
+        shared: &PortState,
     ) {
         let Lane { tunnel, is_bulk } = self;
         let handshake = node::handshake(io, &shared.options.tunnel);
@@ -76,8 +80,9 @@ impl Lane {
             Some(Err(error)) => return debug!(%error, "lane handshake failed"),
             None => return,
         };
+
         let attached = shared.options.tunnels.attach(&tunnel, opener.windows(), from, resumption);
-        // Checked after attaching, so that the tunnel's task either sees this lane or has already closed.
+        // This check follows the attachment, so that the tunnel's task either sees this lane or has already closed.
         if tunnel.line().link().is_closed() {
             return;
         }
@@ -89,6 +94,7 @@ impl Lane {
         };
         // Another connection may have been first.
         let Some(lane) = lane else { return };
+
         let _open = shared.metrics.upstream.lane_opened();
         let abort = shared.abort.child_token();
         tokio::select! {

@@ -1,4 +1,4 @@
-//! A tunnel's time in suspension.
+//! The supervision of a suspended tunnel, which closes early if it has nothing to finish or buffers too much.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,28 +11,31 @@ use tracing::{info, warn};
 use crate::replicated::revocation::unix_time;
 use crate::upstream::agent::Agent;
 use crate::upstream::inventory::{Connection, Tunnel, Tunnels};
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
 /// How often a suspended tunnel's memory is measured.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The memory in bytes of an idle stream and its client's connection.
 const PER_STREAM: u64 = 40 << 10;
 
-/// Reports each suspension, and closes the tunnel if it has nothing to wait for. `connection` is its own.
-pub(super) async fn watch(tunnel: &Tunnel, connection: &Connection, shared: &Shared) -> Infallible {
+/// Logs each suspension, and closes the tunnel if it has nothing to wait for. `connection` is the tunnel's own, and not
+/// a lane.
+pub(super) async fn watch(tunnel: &Tunnel, connection: &Connection, shared: &PortState) -> Infallible {
     loop {
         tunnel.line().until_suspended(true).await;
-        // Boxed for the reason given in `timer.rs`.
+        // The future is boxed, because inline it would enlarge every idle tunnel.
         Box::pin(suspension(tunnel, connection, shared)).await;
     }
 }
 
-async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &Shared) {
+/// Supervises one suspension, until the tunnel recovers or is closed.
+async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &PortState) {
     let agent = &tunnel.agent;
     let line = tunnel.line();
     let tunnels = &shared.options.tunnels;
     info!(agent.addr = %agent.addr, agent.id, streams = tunnel.target.inflight(), "tunnel suspended");
     let _counted = shared.metrics.upstream.tunnel_suspended();
+
     let not_resumed = async {
         sleep(IDLE_RESUME_TIMEOUT).await;
         line.until(|line| line.is_disconnected() && tunnel.is_idle()).await;
@@ -50,45 +53,48 @@ async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &Shared) {
     }
 }
 
-/// Closes the socket of a silent connection, whose session stays. See [`RELEASE_AFTER`].
+/// Closes the socket of a connection that has been suspended for [`RELEASE_AFTER`]. Its session stays, so that the
+/// agent can resume it.
 pub(super) async fn release_when_silent(
     connection: &Connection,
     agent: &Agent,
-    shared: &Shared,
+    shared: &PortState,
 ) -> Infallible {
     let is_silent = || matches!(connection.line.link(), Link::Suspended { .. });
     let until = |silent| connection.line.until(move |_| is_silent() == silent);
     loop {
         until(true).await;
-        if Box::pin(timeout(RELEASE_AFTER, until(false))).await.is_err() && !may_outlive_token(agent, shared)
+        let is_still_silent = Box::pin(timeout(RELEASE_AFTER, until(false))).await.is_err();
+        if is_still_silent
+            && !may_outlive_token(agent, shared)
+            && let Some(handle) = connection.handle()
         {
-            connection.handle().inspect(|handle| handle.release());
+            handle.release();
         }
         until(false).await;
     }
 }
 
-/// Whether the session may last beyond the expiry of its token, with which the agent could not resume it.
-fn may_outlive_token(agent: &Agent, shared: &Shared) -> bool {
+/// Returns whether the session may last beyond the expiry of its token. The agent could not resume it with that token,
+/// so its socket has to stay open.
+fn may_outlive_token(agent: &Agent, shared: &PortState) -> bool {
     let end = (unix_time() + shared.options.tunnel.session_timeout).as_secs();
-    agent.admitted.claims().is_some_and(|claims| claims.remaining().is_none())
+    agent.grant.claims().is_some_and(|claims| claims.remaining().is_none())
         && agent.token_expires_at().is_some_and(|at| at <= end)
 }
 
-/// Counts the tunnel's buffers against the budget of all that are suspended.
+/// Keeps counting the tunnel's buffers against the budget of all suspended tunnels, and closes those that the budget
+/// evicts.
 async fn charge(tunnel: &Tunnel, tunnels: &Tunnels) -> Infallible {
-    let share = tunnels.suspended.enter(tunnel.agent.bundle, &tunnel.agent.admitted.tenant);
+    let share = tunnels.suspended.enter(tunnel.agent.bundle, &tunnel.agent.grant.tenant);
     let traffic = &tunnel.agent.traffic;
     let sent = traffic.short_stream_bytes();
     loop {
         sleep(SAMPLE_INTERVAL).await;
         let queued = traffic.buffered() + traffic.short_stream_bytes().saturating_sub(sent);
         let bytes = queued + tunnel.target.inflight() as u64 * PER_STREAM;
-        for evicted in share
-            .set(usize::try_from(bytes).unwrap_or(usize::MAX))
-            .into_iter()
-            .filter_map(|name| tunnels.get(name))
-        {
+        let over_budget = share.set(usize::try_from(bytes).unwrap_or(usize::MAX));
+        for evicted in over_budget.into_iter().filter_map(|name| tunnels.get(name)) {
             warn!(
                 agent.id = evicted.agent.id,
                 "closing the oldest suspended tunnel: together they exceed their memory budget"

@@ -7,4 +7,4 @@ pub(super) mod cluster_size;
 mod port_state;
 mod reloads;
 
-pub(crate) use port_state::{Shared, UpstreamOptions};
+pub(crate) use port_state::{PortState, UpstreamOptions};

@@ -1,4 +1,4 @@
-//! Options and shared state of the upstream port.
+//! The options and the shared state of the upstream port.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,11 +25,11 @@ use crate::runtime::workers::Workers;
 use crate::snapshot::Current;
 use crate::upstream::inventory::{Reporter, Tunnels};
 
-/// Options of the upstream port.
+/// The options of the upstream port.
 pub(crate) struct UpstreamOptions {
-    /// This node's ID, sent to agents.
+    /// This node's ID, which agents are sent.
     pub node_id: NodeId,
-    /// Flow control and keepalive settings of tunnels.
+    /// The flow control and keepalive settings of tunnels.
     pub tunnel: Settings,
     /// The port's TLS acceptor.
     pub(crate) tls: Acceptor,
@@ -43,13 +43,13 @@ pub(crate) struct UpstreamOptions {
     pub(crate) reservations: Arc<Reservations>,
     /// The certificates of the proxy port. A simulated node has none.
     pub(crate) certificates: Option<Arc<Certificates>>,
-    /// Rebalancing settings.
+    /// The settings for rebalancing.
     pub rebalance: RebalanceConfig,
     /// The workers that tunnels are assigned to.
     pub workers: Arc<Workers>,
-    /// Maximum endpoints per tenant on this node, so that one tenant cannot fill other nodes' tables.
+    /// The maximum number of endpoints per tenant on this node, so that one tenant cannot fill other nodes' tables.
     pub per_tenant: usize,
-    /// `cluster.max_endpoints_per_node`.
+    /// The value of `cluster.max_endpoints_per_node`.
     pub max_endpoints: usize,
     /// Whether this node makes the trace sampling decision.
     pub traces: bool,
@@ -57,8 +57,8 @@ pub(crate) struct UpstreamOptions {
     pub grace_period: Duration,
 }
 
-/// State shared by all connections of the port.
-pub(crate) struct Shared {
+/// The state that all connections of the port share.
+pub(crate) struct PortState {
     pub(crate) options: UpstreamOptions,
     pub(crate) registry: Arc<Registry>,
     pub(crate) router: Arc<Router>,
@@ -67,22 +67,26 @@ pub(crate) struct Shared {
     pub(crate) snapshot: Current,
     pub(crate) events: Events,
     pub(crate) metrics: Arc<Metrics>,
+    /// Cancelled when the port stops, which closes all of its connections at once.
     pub(crate) abort: CancellationToken,
-    pub(crate) tunnels: TaskTracker,
+    /// The tasks that run connections after their 101. A drain waits for them.
+    pub(crate) tasks: TaskTracker,
     pub(crate) replaced: Reporter,
+    /// The permits for asking other nodes about a listener's siblings.
     pub(crate) sibling_queries: tokio::sync::Semaphore,
+    /// The number of active nodes, which agents are sent.
     pub(crate) cluster_size: tokio::sync::watch::Sender<usize>,
-    /// Notified when the configuration or the plugins have changed.
+    /// The channel that is notified when the configuration or the plugins have changed.
     pub(crate) reloads: Arc<Reloads>,
 }
 
-impl Shared {
+impl PortState {
     /// Checks that the endpoint's tenant may have another endpoint on this node.
     pub(crate) fn check_tenant_limit(&self, endpoint: &EndpointKey) -> Result<(), Refusal> {
         self.check_tenant_limit_after(endpoint, 0)
     }
 
-    /// Like [`Shared::check_tenant_limit`], if the tenant had `planned` more endpoints.
+    /// Checks that the endpoint's tenant could have another endpoint on this node if it had `planned` more already.
     pub(crate) fn check_tenant_limit_after(
         &self,
         endpoint: &EndpointKey,

@@ -7,12 +7,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-/// Interval between checks for a plugin whose file was replaced, which may change its hooks.
+/// The interval between checks for a plugin whose file was replaced, which may change its hooks.
 const PLUGIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The channel on which the tunnels of Go agents learn that their protocols may have changed.
 #[derive(Default)]
 pub(crate) struct Reloads {
     changed: watch::Sender<()>,
+    /// Wakes [`Reloads::watch_plugins`], which sleeps while nobody subscribes.
     subscribed: Notify,
 }
 
@@ -29,7 +31,7 @@ impl Reloads {
 
     /// Notifies the subscribers whenever `current` returns another chain. Without subscribers, it sets no timer.
     pub(crate) async fn watch_plugins<T>(&self, current: impl Fn() -> Option<Arc<T>>) -> Infallible {
-        // Weak, so that a replaced chain is unloaded. It still keeps its address from being reused.
+        // The reference is weak, so that a replaced chain is unloaded. It still keeps the address from being reused.
         let current = move || current().as_ref().map(Arc::downgrade).unwrap_or_default();
         let mut known = current();
         loop {

@@ -20,30 +20,31 @@ use super::listener;
 use super::listener::Listener;
 use super::tunnel::Tunnel;
 use crate::upstream::agent::Agent;
-use crate::upstream::handshake::{Rejection, authenticate, occupy, raw};
-use crate::upstream::state::Shared;
+use crate::upstream::handshake::{Rejection, authenticate, count_connection, into_tunnel_io};
+use crate::upstream::state::PortState;
 
 /// Registers the listener, starts its tunnel and returns the headers of the 101.
 pub(in crate::upstream) async fn accept(
     mut request: Request<Incoming>,
     addr: SocketAddr,
-    watch: StateHandle,
-    shared: Arc<Shared>,
+    conn_state: StateHandle,
+    shared: Arc<PortState>,
 ) -> Result<HeaderMap, Rejection> {
     let name = requested(&request)?;
-    let admitted = authenticate(request.headers(), &shared).await?.with_certificate_of(&request);
-    let endpoint = EndpointKey { tenant: admitted.tenant.clone(), endpoint: name.clone() };
-    if !admitted.permits(&endpoint) {
-        // The status that Piko's server responds with.
+    let grant = authenticate(request.headers(), &shared).await?.with_certificate_of(&request);
+    let endpoint = EndpointKey { tenant: grant.tenant.clone(), endpoint: name.clone() };
+    if !grant.permits(&endpoint) {
+        // The Go implementation's server responds with this status.
         return Err(Rejection::new(StatusCode::UNAUTHORIZED, NOT_PERMITTED, "endpoint not permitted"));
     }
-    occupy(&watch, &admitted, &shared)?;
-    let agent = Arc::new(Agent::new(addr, admitted));
-    // Subscribe first, so that no reload during the handshake is missed.
+
+    count_connection(&conn_state, &grant, &shared)?;
+    let agent = Arc::new(Agent::new(addr, grant));
+    // Subscribing first ensures that no reload during the handshake is missed.
     let reloads = shared.reloads.subscribe();
     let served = listener::served(&endpoint, &shared);
     if served.protocols.is_empty() {
-        // Retried, so that the agent connects once the operator has chosen.
+        // The agent retries this status, and so connects once the operator has chosen a protocol.
         let message = served.hint(&endpoint).unwrap_or_default();
         return Err(Rejection::new(StatusCode::SERVICE_UNAVAILABLE, "protocol_required", message));
     }
@@ -54,14 +55,15 @@ pub(in crate::upstream) async fn accept(
     let in_flight = bridge.in_flight();
     let upgrade = hyper::upgrade::on(&mut request);
     let port = shared.clone();
-    // It ends by itself when the other end of the pipe is dropped.
-    let bridge = shared.tunnels.spawn(bridge.run(async move {
+    // The bridge ends by itself when the other end of the pipe is dropped.
+    let bridge = shared.tasks.spawn(bridge.run(async move {
         let upgraded = upgrade.await.map_err(io::Error::other)?;
-        io::Result::Ok(raw(upgraded, Upgrade::WebSocket, &port.options.tunnel).await)
+        io::Result::Ok(into_tunnel_io(upgraded, Upgrade::WebSocket, &port.options.tunnel).await)
     }));
     let (opener, driver, control) = node::handshake(pipe, &shared.options.tunnel)
         .await
         .map_err(|e| Rejection::new(StatusCode::INTERNAL_SERVER_ERROR, "internal", e.to_string()))?;
+
     // No await lies between this check and the registration.
     shared
         .check_tenant_limit(&endpoint)
@@ -70,12 +72,12 @@ pub(in crate::upstream) async fn accept(
     let mut listener = Listener::new(endpoint, shared.targets.add(agent.kind(), opener), round_trip);
     listener.register(&protocols, &shared);
     shared.metrics.upstream.handshake_accepted();
-    watch.set_task(bridge.abort_handle());
+    conn_state.set_task(bridge.abort_handle());
 
     let mut headers = accepted(Upgrade::WebSocket, request.headers(), shared.options.node_id.as_str());
     headers.remove(header::SEC_WEBSOCKET_PROTOCOL);
     let tunnel = Tunnel { agent, listener, reloads, driver, control, bridge, in_flight };
-    shared.tunnels.spawn(tunnel.run(shared.clone()));
+    shared.tasks.spawn(tunnel.run(shared.clone()));
     Ok(headers)
 }
 

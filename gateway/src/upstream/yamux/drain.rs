@@ -11,19 +11,19 @@ use tokio::time::timeout;
 
 use super::listener::{Listener, Routing};
 use crate::upstream::agent::Agent;
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 
 /// How long new requests are held back to let the tunnel become idle. It leaves the agent time to reconnect within the
 /// default `proxy.endpoint_grace`, for which those requests wait.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Returns when the tunnel is idle, or the grace period is nearly over.
+/// Alternates between serving as a last resort and pausing, until the tunnel is idle or the grace period is nearly over.
 pub(super) async fn serve_until_idle(
     listener: &mut Listener,
     reloads: &mut watch::Receiver<()>,
     in_flight: &InFlight,
     agent: &Agent,
-    shared: &Shared,
+    shared: &PortState,
 ) {
     let _serving = shared.options.tunnels.keep_serving();
     let serve = async {

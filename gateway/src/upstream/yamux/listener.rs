@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use piko_plugin_host::{Hook, ListenOutcome};
+use piko_policy::Served;
 use piko_tunnel::liveness::rtt::RoundTrip;
 use piko_tunnel::liveness::state::Role;
 use piko_wire::{EndpointKey, Protocol};
@@ -18,30 +19,33 @@ use crate::route::target::Target;
 use crate::route::upstream::LAST_RESORT;
 use crate::upstream::agent::{Agent, Listen, on_listen};
 use crate::upstream::handshake::Rejection;
-use crate::upstream::state::Shared;
-use piko_policy::Served;
+use crate::upstream::state::PortState;
 
-/// Delay before a failed `on-listen` is called again for an open tunnel.
+/// The delay before a failed `on-listen` is called again for an open tunnel.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// Go's client reads only the first KiB of a refusal.
+/// The maximum length of a plugin's reason for a denial. Go's client reads only the first KiB of a refusal.
 const MAX_REASON_CHARS: usize = 200;
 
-/// Which new requests a listener gets.
+/// The share of new requests that a listener gets.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Routing {
+    /// It gets requests like any other upstream.
     Normal,
-    /// Those that no other upstream can take.
+    /// It gets only the requests that no other upstream can take.
     LastResort,
+    /// It gets no requests.
     Paused,
 }
 
+/// A Go agent's listener, which has up to two registrations because the agent does not name its protocol.
 pub(super) struct Listener {
     pub(super) endpoint: EndpointKey,
     pub(super) target: Arc<Target>,
     round_trip: RoundTrip,
     protocols: Vec<Protocol>,
     routing: Routing,
-    /// While both exist, `tcp` is marked as a duplicate, so that the listener counts once.
+    /// The registration for TCP. While `http` exists too, this one is marked as a duplicate, so that the listener
+    /// counts once.
     tcp: Option<Registration>,
     http: Option<Registration>,
 }
@@ -60,7 +64,7 @@ impl Listener {
     }
 
     /// Makes the listener routable for exactly these protocols.
-    pub(super) fn register(&mut self, protocols: &[Protocol], shared: &Shared) {
+    pub(super) fn register(&mut self, protocols: &[Protocol], shared: &PortState) {
         self.protocols =
             [Protocol::Http, Protocol::Tcp].into_iter().filter(|one| protocols.contains(one)).collect();
         let protocols = if self.routing == Routing::Paused { &[] } else { protocols };
@@ -70,9 +74,10 @@ impl Listener {
             let options = ListenerOptions { priority, yamux, is_duplicate, ..ListenerOptions::default() };
             shared.registry.register(self.endpoint.by(protocol), self.target.clone(), options)
         };
+
         let has_http = protocols.contains(&Protocol::Http);
         let had_http = self.http.is_some();
-        // Add before removing, so that the endpoint stays online.
+        // New registrations are added before old ones are removed, so that the endpoint stays online.
         if has_http && !had_http {
             self.http = Some(register(Protocol::Http, false));
         }
@@ -86,9 +91,9 @@ impl Listener {
         }
     }
 
-    pub(super) fn set_routing(&mut self, routing: Routing, shared: &Shared) {
+    pub(super) fn set_routing(&mut self, routing: Routing, shared: &PortState) {
         self.routing = routing;
-        // Dropped last, so that the endpoint stays online.
+        // The previous registrations are dropped last, so that the endpoint stays online.
         let _previous = (self.tcp.take(), self.http.take());
         self.register(&self.protocols(), shared);
     }
@@ -107,9 +112,14 @@ impl Listener {
         self.protocols.clone()
     }
 
-    /// Keeps the registrations in step with the configuration and the plugins. Never returns.
-    pub(super) async fn follow(&mut self, reloads: &mut watch::Receiver<()>, agent: &Agent, shared: &Shared) {
-        // `shared` holds the sender.
+    /// Keeps the registrations in step with the configuration and the plugins. It never returns.
+    pub(super) async fn follow(
+        &mut self,
+        reloads: &mut watch::Receiver<()>,
+        agent: &Agent,
+        shared: &PortState,
+    ) {
+        // The channel never closes, because `shared` holds the sender.
         while reloads.changed().await.is_ok() {
             while !self.update(agent, shared).await {
                 let _ = timeout(RETRY_DELAY, reloads.changed()).await;
@@ -117,22 +127,24 @@ impl Listener {
         }
     }
 
-    /// Returns `false` if a plugin failed.
-    async fn update(&mut self, agent: &Agent, shared: &Shared) -> bool {
+    /// Registers the protocols that the current configuration and plugins allow. Returns `false` if a plugin failed.
+    async fn update(&mut self, agent: &Agent, shared: &PortState) -> bool {
         let before = self.protocols();
         let (mut protocols, added): (Vec<_>, Vec<_>) = served(&self.endpoint, shared)
             .protocols
             .into_iter()
             .partition(|protocol| before.contains(protocol));
-        // Withdraw first, since a plugin may be slow.
+        // Protocols are withdrawn before others are admitted, since a plugin may be slow.
         self.register(&protocols, shared);
         let admitted = admit(&self.endpoint, &added, agent, shared).await;
         let has_failed = admitted.as_ref().is_err_and(|rejection| rejection.status.is_server_error());
         protocols.extend(admitted.unwrap_or_default());
+
         // Another reload may have happened meanwhile.
         let now = served(&self.endpoint, shared);
         protocols.retain(|protocol| now.protocols.contains(protocol));
         self.register(&protocols, shared);
+
         let endpoint = &self.endpoint;
         let protocols = self.protocols();
         if protocols != before {
@@ -143,8 +155,8 @@ impl Listener {
     }
 }
 
-/// The protocols that the current configuration and plugins leave for Go agents of the endpoint.
-pub(super) fn served(endpoint: &EndpointKey, shared: &Shared) -> Served {
+/// Returns the protocols that the current configuration and plugins leave for Go agents of the endpoint.
+pub(super) fn served(endpoint: &EndpointKey, shared: &PortState) -> Served {
     let snapshot = shared.snapshot.load();
     snapshot.policies.protocols(endpoint, snapshot.plugins.hooks_for(endpoint))
 }
@@ -154,12 +166,12 @@ pub(super) async fn admit(
     endpoint: &EndpointKey,
     protocols: &[Protocol],
     agent: &Agent,
-    shared: &Shared,
+    shared: &PortState,
 ) -> Result<Vec<Protocol>, Rejection> {
     let Some(chain) = shared.snapshot.load().plugins.current().filter(|chain| chain.has(Hook::Listen)) else {
         return Ok(protocols.to_vec());
     };
-    let claims = agent.admitted.claims();
+    let claims = agent.grant.claims();
     let mut allowed = Vec::new();
     let mut denial = None;
     for &protocol in protocols {

@@ -18,7 +18,7 @@ use super::drain::serve_until_idle;
 use super::listener;
 use super::listener::Listener;
 use crate::upstream::agent::Agent;
-use crate::upstream::state::Shared;
+use crate::upstream::state::PortState;
 use crate::upstream::timer::sleep;
 
 /// The node's end of the in-memory session, and the task at its other end.
@@ -33,13 +33,15 @@ pub(super) struct Tunnel {
 }
 
 impl Tunnel {
-    pub(super) async fn run(self, shared: Arc<Shared>) {
+    /// Serves the tunnel until the agent leaves, its token ends, a drain is over or the node stops.
+    pub(super) async fn run(self, shared: Arc<PortState>) {
         let Tunnel { agent, mut listener, mut reloads, driver, control, bridge, in_flight } = self;
         let _open = shared.metrics.upstream.tunnel_opened();
         let entry = shared.options.tunnels.enter(&agent, listener.target.clone());
         entry.tunnel.set_listeners(1);
         shared.events.publish(agent.connected());
         log_connected(&listener, &agent, &shared);
+
         let (mut sender, mut receiver) = control.split();
         let serve = async {
             let route = async {
@@ -59,13 +61,15 @@ impl Tunnel {
             sender.finish();
             pending::<Infallible>().await
         };
+
         // A Go agent connects again only after this tunnel has closed, so a WebSocket must not hold it forever.
         let grace_end = async {
             must_leave(entry.tunnel.line(), &shared).await;
             sleep(shared.options.grace_period).await;
         };
         // A Go agent cannot renew its token, so it is not asked to leave before the token expires.
-        let token_end = agent.admitted.ended(&shared.snapshot, &shared.options.revocations, None);
+        let token_end = agent.grant.ended(&shared.snapshot, &shared.options.revocations, None);
+        // If the session ends by itself, the bridge has the reason.
         let reason = tokio::select! {
             _ = driver.run() => None,
             never = serve => match never {},
@@ -73,6 +77,7 @@ impl Tunnel {
             end = token_end => Some(end.as_str()),
             () = shared.abort.cancelled() => Some("node stopped"),
         };
+
         listener.close();
         let reason = match reason {
             Some(reason) => reason.to_owned(),
@@ -86,15 +91,15 @@ impl Tunnel {
     }
 }
 
-/// Waits until the node drains this tunnel, or all of them. Once it has, it returns at once.
-async fn must_leave(line: &Line, shared: &Shared) {
+/// Waits until the node drains this tunnel, or all of them. After that, it returns at once.
+async fn must_leave(line: &Line, shared: &PortState) {
     tokio::select! {
         () = line.until_role(Role::Leaving) => {}
         () = shared.options.tunnels.until_draining() => line.advance(Role::Leaving),
     }
 }
 
-fn log_connected(listener: &Listener, agent: &Agent, shared: &Shared) {
+fn log_connected(listener: &Listener, agent: &Agent, shared: &PortState) {
     let endpoint = &listener.endpoint;
     let protocols = listener.protocols();
     let hint = listener::served(endpoint, shared).hint(endpoint);
