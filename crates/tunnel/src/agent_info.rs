@@ -8,11 +8,12 @@ use http::{HeaderMap, HeaderName, HeaderValue};
 use piko_units::text::is_bidi_formatting;
 use serde::{Deserialize, Serialize};
 
-/// In the request: JSON in Base64, since names and labels need not be ASCII.
+/// The request header with the description. It is JSON in Base64, since names and labels need not be ASCII.
 const AGENT_INFO: HeaderName = HeaderName::from_static("x-piko-agent-info");
-/// Maximum bytes of a name. A node keeps it for each tunnel.
+/// The maximum length of a name, in bytes. A node keeps the name for each tunnel.
 const MAX_NAME: usize = 128;
-/// Maximum bytes of all keys and values. Encoded, they still fit the 8 KiB that load balancers allow for a header.
+/// The maximum length of all keys and values, in bytes. Encoded, they still fit the 8 KiB that load balancers allow for
+/// a header.
 const MAX_LABEL_BYTES: usize = 1024;
 const MAX_LABELS: usize = 32;
 
@@ -20,9 +21,9 @@ const MAX_LABELS: usize = 32;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AgentInfo {
-    /// `connect.name`.
+    /// The value of `connect.name`.
     pub name: Option<String>,
-    /// `connect.labels`.
+    /// The value of `connect.labels`.
     pub labels: BTreeMap<String, String>,
     /// The operating system and architecture, such as `linux/aarch64`.
     pub platform: Option<String>,
@@ -48,7 +49,7 @@ impl AgentInfo {
     }
 }
 
-/// Validates a name.
+/// Checks that a name is printable and within the length limit.
 pub fn check_name(name: &str) -> Result<(), String> {
     if name.len() > MAX_NAME {
         return Err(format!("has {} bytes; the limit is {MAX_NAME}", name.len()));
@@ -56,7 +57,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
     check_printable(name)
 }
 
-/// Validates labels.
+/// Checks that labels are printable and within the limits, and that each key could be written as `KEY=VALUE`.
 pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
     let bytes: usize = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
     if labels.len() > MAX_LABELS || bytes > MAX_LABEL_BYTES {
@@ -75,8 +76,8 @@ pub fn check_labels(labels: &BTreeMap<String, String>) -> Result<(), String> {
     Ok(())
 }
 
-/// Bidirectional overrides could make one agent's row read as another's. The directional marks are allowed, because
-/// names in right-to-left scripts have them.
+/// Rejects control characters and bidirectional overrides, which could make one agent's row read as another's. The
+/// directional marks are allowed, because names in right-to-left scripts have them.
 fn check_printable(text: &str) -> Result<(), String> {
     match text.chars().find(|c| c.is_control() || is_bidi_formatting(*c)) {
         Some(c) => Err(format!("has the control character {}; remove it", c.escape_unicode())),

@@ -33,20 +33,20 @@ pub const GUARDS_DIFFER: &str = "guards_differ";
 /// The code of [`Message::Warning`] for an IP list on a node that lets too many peers report a client's address.
 pub const UNTRUSTED_ADDRESS: &str = "untrusted_address";
 
-/// Access rules that a listener asks its node to enforce, in addition to the node's own.
+/// The access rules that a listener asks its node to enforce, in addition to the node's own.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenerPolicy {
-    /// Client addresses and CIDR ranges. Empty allows all.
+    /// The allowed client addresses and CIDR ranges. An empty list allows all.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_ips: Vec<String>,
-    /// Logins, of which any one is enough. Empty requires none.
+    /// The logins, of which any one is enough. An empty list requires none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logins: Vec<ListenerLogin>,
     /// Clients name an address behind the listener, so the node must authenticate those of a TCP listener. The list
     /// itself stays with the agent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub destinations: bool,
-    /// Rules from a later version. A node must refuse the listener if there are any.
+    /// The rules from a later version. A node must refuse the listener if there are any.
     #[serde(flatten)]
     pub unknown: serde_json::Map<String, serde_json::Value>,
 }
@@ -57,12 +57,12 @@ pub struct ListenerPolicy {
 pub struct ListenerLogin {
     /// A key of the node's `proxy.logins`.
     pub name: String,
-    /// Email addresses or glob patterns. Empty allows every user.
+    /// The allowed email addresses or glob patterns. An empty list allows every user.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub allow_emails: Vec<String>,
 }
 
-/// How a node treats the clients of a listener. For display only.
+/// How a node treats the clients of a listener. The agent only displays this.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -75,7 +75,8 @@ pub struct ListenerDetails {
     /// The node's timeout for response headers, in milliseconds, if it has one.
     #[serde(skip_serializing_if = "is_default")]
     pub timeout_ms: Option<u64>,
-    /// Before a refusal: a host under the node's domains, and the only endpoint that can serve it.
+    /// A requested host under the node's domains, and the only endpoint that can serve it. This is set only before a
+    /// refusal.
     #[serde(skip_serializing_if = "is_default")]
     pub needs_endpoint: Option<(String, String)>,
 }
@@ -91,20 +92,20 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub enum Message {
     /// Agent: listen on an endpoint.
     Listen {
-        /// Listener ID, chosen by the agent and unique within the tunnel.
+        /// The listener ID, chosen by the agent and unique within the tunnel.
         id: u64,
         /// The endpoint, within the tenant of the agent's token.
         endpoint: EndpointId,
-        /// Whether the service accepts HTTP requests or raw bytes. Defaults to HTTP.
+        /// Whether the service accepts HTTP requests or raw bytes. The default is HTTP.
         #[serde(default)]
         protocol: Protocol,
-        /// Access rules. Earlier nodes ignore them, so the agent must wait for `policy_enforced`.
+        /// The access rules. Earlier nodes ignore them, so the agent must wait for `policy_enforced`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         policy: Option<Box<ListenerPolicy>>,
-        /// 0 is preferred; higher numbers are standbys.
+        /// The listener's priority. 0 is preferred, and higher numbers are standbys.
         #[serde(default, skip_serializing_if = "is_default")]
         priority: u8,
-        /// Custom domains to claim for the endpoint.
+        /// The custom domains to claim for the endpoint.
         #[serde(default, skip_serializing_if = "is_default")]
         hosts: Vec<String>,
         /// The public port to claim. 0 lets the node choose.
@@ -121,7 +122,7 @@ pub enum Message {
     Listening {
         /// The listener ID from [`Message::Listen`].
         id: u64,
-        /// The endpoint's public URL (`proxy.public_url`). For display only.
+        /// The endpoint's public URL (`proxy.public_url`), which the agent only displays.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         url: Option<String>,
         /// The proxy address shared by all endpoints, where clients must name the endpoint.
@@ -139,7 +140,7 @@ pub enum Message {
         /// The granted public port. Earlier nodes grant none.
         #[serde(default, skip_serializing_if = "is_default")]
         port: Option<u16>,
-        /// The public `HOST:PORT` of that port, if the node knows its own name. For display only.
+        /// The public `HOST:PORT` of that port, if the node knows its own name. The agent only displays it.
         #[serde(default, skip_serializing_if = "is_default")]
         address: Option<String>,
     },
@@ -147,9 +148,9 @@ pub enum Message {
     Refused {
         /// The listener ID from [`Message::Listen`].
         id: u64,
-        /// Stable code, which agents may act on ([`NOT_PERMITTED`]).
+        /// A stable code, which agents may act on ([`NOT_PERMITTED`]).
         code: String,
-        /// Human-readable reason, for the agent's log.
+        /// A human-readable reason, for the agent's log.
         message: String,
     },
     /// Agent: it checks a password for the listener that it has just requested.
@@ -165,13 +166,13 @@ pub enum Message {
     /// Agent: the health check result of a listener's service. Without `id`, it only reports the sender's load and is
     /// informational.
     Health {
-        /// Requests in flight. Earlier versions require this field.
+        /// The requests in flight. Earlier versions require this field.
         #[serde(default)]
         inflight: u64,
         /// The listener ID from [`Message::Listen`]. Earlier agents omit it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
-        /// The health check result. Absent if `id` is.
+        /// The health check result, which is absent if `id` is.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         healthy: Option<bool>,
     },
@@ -193,9 +194,9 @@ pub enum Message {
     Renewed,
     /// Node: the token from [`Message::Renew`] is refused, and the previous one still applies.
     RenewalRefused {
-        /// Stable code, such as `revoked_token` or [`NOT_PERMITTED`].
+        /// A stable code, such as `revoked_token` or [`NOT_PERMITTED`].
         code: String,
-        /// Human-readable reason, for the agent's log.
+        /// A human-readable reason, for the agent's log.
         message: String,
     },
     /// Node: a node has joined or left the cluster.
@@ -205,10 +206,10 @@ pub enum Message {
     },
     /// Node: open bulk lanes until there are this many.
     BulkLanes {
-        /// At most [`MAX_BULK_LANES`](crate::limits::MAX_BULK_LANES).
+        /// The number of lanes, which is at most [`MAX_BULK_LANES`](crate::limits::MAX_BULK_LANES).
         count: usize,
     },
-    /// Agent: what it supports beyond the first version. Sent before any [`Message::Listen`].
+    /// Agent: what it supports beyond the first version. It precedes any [`Message::Listen`].
     Features {
         /// It retries a listener that is refused with [`PLUGIN_FAILED`]. An earlier agent would exit.
         #[serde(default)]
@@ -234,12 +235,12 @@ pub enum Message {
     Warning {
         /// The listener ID from [`Message::Listen`].
         id: u64,
-        /// Stable code, such as [`GUARDS_DIFFER`].
+        /// A stable code, such as [`GUARDS_DIFFER`].
         code: String,
-        /// Human-readable reason, for the agent's log.
+        /// A human-readable reason, for the agent's log.
         message: String,
     },
-    /// A message type from a later version. Ignored.
+    /// A message type from a later version, which the receiver ignores.
     #[serde(other)]
     Unknown,
 }
@@ -261,21 +262,21 @@ pub struct ControlStream {
     receiver: ControlReceiver,
 }
 
-/// The writing half. [`ControlSender::finish`] closes it cleanly.
+/// The writing half of the control stream. [`ControlSender::finish`] closes it cleanly.
 pub struct ControlSender(Sender);
 
-/// The reading half.
+/// The reading half of the control stream.
 pub struct ControlReceiver {
     stream: RecvStream,
     lines: Lines,
 }
 
-/// Buffer of received lines, the last of which may be incomplete.
+/// A buffer of received lines, the last of which may be incomplete.
 #[derive(Default)]
 pub(crate) struct Lines {
     buffer: BytesMut,
-    /// Length of the prefix known to contain no newline. A peer may send a line byte by byte, and rescanning the buffer
-    /// each time would stall the thread.
+    /// The length of the prefix known to contain no newline. A peer may send a line byte by byte, and rescanning the
+    /// buffer each time would stall the thread.
     searched: usize,
 }
 
@@ -302,7 +303,7 @@ impl ControlStream {
 }
 
 impl ControlSender {
-    /// Sends one message. Not cancel safe: half a line may have been sent.
+    /// Sends one message. It is not cancel safe, since half a line may have been sent.
     pub async fn send(&mut self, message: &Message) -> Result<(), SessionError> {
         let mut line = serde_json::to_vec(message).map_err(SessionError::ControlMalformed)?;
         line.push(b'\n');
@@ -317,27 +318,23 @@ impl ControlSender {
     /// Closes this direction. HTTP/2 waits for open streams, so a tunnel can shut down gracefully only after both ends
     /// have called this.
     pub fn finish(&mut self) {
-        // Fails only if the stream has already ended.
+        // This fails only if the stream has already ended.
         let _ = self.0.finish();
     }
 }
 
 impl ControlReceiver {
-    /// Receives the next message, or `None` once the peer has closed its side. Cancel safe.
+    /// Receives the next message, or `None` once the peer has closed its side. It is cancel safe.
     pub async fn recv(&mut self) -> Result<Option<Message>, SessionError> {
         loop {
             if let Some(line) = self.lines.take()? {
                 return serde_json::from_slice(&line).map(Some).map_err(SessionError::ControlMalformed);
             }
-            match self.stream.data().await {
-                Some(data) => {
-                    let data = data?;
-                    self.lines.extend(&data);
-                    // Release the window immediately: `Lines::take` already bounds the buffer.
-                    self.stream.flow_control().release_capacity(data.len())?;
-                }
-                None => return Ok(None),
-            }
+            let Some(data) = self.stream.data().await else { return Ok(None) };
+            let data = data?;
+            self.lines.extend(&data);
+            // The window is released immediately, because `Lines::take` already bounds the buffer.
+            self.stream.flow_control().release_capacity(data.len())?;
         }
     }
 }
@@ -351,7 +348,7 @@ impl Lines {
     pub(crate) fn take(&mut self) -> Result<Option<BytesMut>, SessionError> {
         while let Some(found) = self.buffer[self.searched..].iter().position(|&b| b == b'\n') {
             let end = self.searched + found;
-            // Complete but too long: rejected below, like an overlong partial line.
+            // A complete line that is too long is rejected below, like a partial one.
             if end > MAX_CONTROL_LINE {
                 break;
             }

@@ -1,4 +1,4 @@
-//! Session errors.
+//! The errors that end a tunnel's session.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Fuzz targets for untrusted input: names, header rules, handshakes and control lines. Run by the tests below and by
-//! `make fuzz` (tests/fuzz).
+//! Fuzz targets for untrusted input: names, header rules, handshakes and control lines. The tests below run them, and
+//! so does `make fuzz` (tests/fuzz).
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request};

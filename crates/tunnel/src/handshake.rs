@@ -25,47 +25,54 @@ pub const DRAINING: &str = "draining";
 pub const WS_PROTOCOL: &str = "piko-tunnel.v1";
 /// The `Sec-WebSocket-Protocol` of a TCP connection with half-close. Piko's clients send none and cannot half-close.
 pub const WS_TCP_PROTOCOL: &str = "piko-tcp.v1";
-/// In the 101: the node's ID.
+/// The header of the 101 with the node's ID.
 pub const NODE_ID: HeaderName = HeaderName::from_static("x-piko-node-id");
-/// In the 101: the number of active nodes in the cluster.
+/// The header of the 101 with the number of active nodes in the cluster.
 pub const NODES: HeaderName = HeaderName::from_static("x-piko-nodes");
-/// In the 101: the node's version.
+/// The header of the 101 with the node's version.
 pub const NODE_VERSION: HeaderName = HeaderName::from_static("x-piko-node-version");
-/// In the request: the agent's ID, for logs and status only.
+/// The request header with the agent's ID, by which a node counts several tunnels as one agent. It grants nothing.
 pub const AGENT_ID: HeaderName = HeaderName::from_static("x-piko-agent-id");
-/// In the request: the agent's version, for logs and status only.
+/// The request header with the agent's version, for logs and status only.
 pub const AGENT_VERSION: HeaderName = HeaderName::from_static("x-piko-agent-version");
 
-/// In the request: IDs of the nodes that the agent already has tunnels to. A listed node responds with 409.
+/// The request header with the IDs of the nodes that the agent already has tunnels to. A listed node responds with 409.
 pub const KNOWN_NODES: HeaderName = HeaderName::from_static("x-piko-known-nodes");
-/// In the request for a tunnel or lane: a node that is not the one wanted keeps the connection instead of responding 409.
+/// The request header that asks a node to keep an unwanted connection for a tunnel or lane, instead of responding with
+/// 409.
 pub const PARK: HeaderName = HeaderName::from_static("x-piko-park");
-/// In the request: tunnels that the agent has lost, each as `BUNDLE@NODE`. Their nodes may not have noticed yet.
+/// The request header with the tunnels that the agent has lost, each as `BUNDLE@NODE`. Their nodes may not have noticed
+/// yet.
 pub const LOST_TUNNELS: HeaderName = HeaderName::from_static("x-piko-lost-tunnels");
-/// In the request: tunnels that the agent has suspended, in the same format.
+/// The request header with the tunnels that the agent has suspended, each as `BUNDLE@NODE`.
 pub const SUSPENDED_TUNNELS: HeaderName = HeaderName::from_static("x-piko-suspended-tunnels");
-/// In the response on the control stream: the agent's PING interval in seconds, if it is longer than the default.
+/// The header of the control stream's response with the agent's PING interval in seconds, if that is longer than the
+/// default.
 pub(crate) const PING_INTERVAL: HeaderName = HeaderName::from_static("x-piko-ping-interval");
-/// Maximum number of [`LOST_TUNNELS`] entries that a node processes.
+/// The maximum number of entries that a node processes in [`LOST_TUNNELS`], and in [`SUSPENDED_TUNNELS`].
 pub const MAX_LOST_TUNNELS: usize = 16;
-/// In the 101: the name of the tunnel's bundle, known only to its two ends. In a request: the bundle to add a lane to.
+/// The header with the name of a tunnel's bundle, which only its two ends know. The 101 assigns the name, and a request
+/// with it adds a lane.
 pub const BUNDLE: HeaderName = HeaderName::from_static("x-piko-bundle");
-/// In the 101: the maximum number of lanes in the bundle, one per worker thread of the node.
+/// The header of the 101 with the maximum number of lanes in the bundle, one per worker thread of the node.
 pub const LANES: HeaderName = HeaderName::from_static("x-piko-lanes");
-/// In the request for a lane: it is for transfers, and not for a worker thread. In the response on the control stream:
-/// the agent can move transfers, which is once if the value is 1, and repeatedly if it is 2.
+/// The header for bulk lanes. In the request for a lane, it marks that as one for transfers and not for a worker
+/// thread. In the control stream's response, it shows that the agent can move a transfer: once if the value is 1, and
+/// repeatedly if it is 2.
 pub const BULK: HeaderName = HeaderName::from_static("x-piko-bulk");
-/// In the response on the control stream: the agent sends with BBR, so one connection should fill its line.
+/// The header of the control stream's response which shows that the agent sends with BBR, so that one connection should
+/// fill its line.
 pub const BBR: HeaderName = HeaderName::from_static("x-piko-bbr");
-/// In the 101: the node makes the sampling decision for every request, so one without `traceparent` is not traced.
+/// The header of the 101 which shows that the node makes the sampling decision for every request, so that one without
+/// `traceparent` is not traced.
 pub const TRACES: HeaderName = HeaderName::from_static("x-piko-traces");
 
 /// The kind of upgrade that an agent requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Upgrade {
-    /// `Upgrade: piko-tunnel`: raw bytes follow the 101.
+    /// With `Upgrade: piko-tunnel`, raw bytes follow the 101.
     Tunnel,
-    /// WebSocket: the bytes travel in binary messages.
+    /// With a WebSocket, the bytes travel in binary messages.
     WebSocket,
 }
 
@@ -84,7 +91,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// The HTTP status of the refusal.
+    /// Returns the HTTP status of the refusal.
     pub fn status(&self) -> StatusCode {
         match self {
             Refusal::NotFound => StatusCode::NOT_FOUND,
@@ -93,7 +100,7 @@ impl Refusal {
         }
     }
 
-    /// The stable code of the refusal.
+    /// Returns the stable code of the refusal.
     pub fn code(&self) -> &'static str {
         match self {
             Refusal::NotFound => "not_found",
@@ -148,7 +155,7 @@ pub fn accepted(kind: Upgrade, request: &HeaderMap, node_id: &str) -> HeaderMap 
     headers
 }
 
-/// A fresh `Sec-WebSocket-Key` (RFC 6455, section 4.1).
+/// Generates a fresh `Sec-WebSocket-Key` (RFC 6455, section 4.1).
 pub fn websocket_key() -> String {
     STANDARD.encode(rand::random::<[u8; 16]>())
 }
@@ -162,12 +169,12 @@ pub fn websocket_accept(key: &HeaderValue) -> Option<HeaderValue> {
     HeaderValue::from_str(&STANDARD.encode(hash.finish())).ok()
 }
 
-/// Whether the agent reports that it already has a tunnel to this node.
+/// Returns whether the agent reports that it already has a tunnel to this node.
 pub fn is_known(request: &HeaderMap, node_id: &str) -> bool {
     lists(request, KNOWN_NODES, node_id)
 }
 
-/// The node and bundle name of each tunnel in [`LOST_TUNNELS`] or [`SUSPENDED_TUNNELS`].
+/// Returns the node and bundle name of each tunnel in [`LOST_TUNNELS`] or [`SUSPENDED_TUNNELS`].
 pub fn reported_tunnels(
     request: &HeaderMap,
     name: HeaderName,
@@ -177,7 +184,7 @@ pub fn reported_tunnels(
     entries.filter_map(|(bundle, node)| Some((node.parse().ok()?, bundle)))
 }
 
-/// Whether the header's comma-separated list contains `token`, ignoring case.
+/// Returns whether the header's comma-separated list contains `token`, ignoring case.
 pub fn lists(headers: &HeaderMap, name: HeaderName, token: &str) -> bool {
     let tokens = headers.get_all(name).into_iter().filter_map(|v| v.to_str().ok()).flat_map(|v| v.split(','));
     tokens.map(str::trim).any(|item| item.eq_ignore_ascii_case(token))

@@ -1,4 +1,4 @@
-//! Runtime settings of a tunnel, and the h2 builders derived from them.
+//! The runtime settings of a tunnel, and the h2 builders derived from them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -11,13 +11,13 @@ use tokio::net::TcpStream;
 use crate::replay_budget::ReplayBudget;
 use crate::{TunnelConfig, limits};
 
-/// Flow control and liveness settings of a tunnel. Each end uses its own values; they need not match.
+/// The flow control and liveness settings of a tunnel. Each end uses its own values; they need not match.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Maximum HTTP/2 window of one stream, in bytes. The window grows with the measured round-trip time, and caps one
-    /// stream at window / round-trip time.
+    /// The maximum HTTP/2 window of one stream, in bytes. The window grows with the measured round-trip time, and caps
+    /// one stream at window / round-trip time.
     pub stream_window: u32,
-    /// Budget for the unread data of all streams on one tunnel, in bytes.
+    /// The budget for the unread data of all streams on one tunnel, in bytes.
     pub connection_window: u32,
     /// How long a stream's buffered data may go unread. With `None`, streams are evicted only when over budget.
     pub stall_timeout: Option<Duration>,
@@ -29,19 +29,19 @@ pub struct Settings {
     pub session_timeout: Duration,
     /// Whether an agent's tunnels may be resumed.
     pub resume: bool,
-    /// Bounds the replay buffers of all tunnels that share these settings.
+    /// The budget for the replay buffers of all tunnels that share these settings.
     pub replay: Arc<ReplayBudget>,
     /// The value of `tunnel.congestion_control`.
     pub congestion_control: Arc<str>,
-    /// Set once [`Settings::tune`] has seen a connection that sends with BBR. The system may refuse that algorithm.
+    /// Whether [`Settings::tune`] has seen a connection that sends with BBR. The system may refuse that algorithm.
     pub uses_bbr: Arc<AtomicBool>,
-    /// Counts the stalled streams evicted on all tunnels that share these settings.
+    /// The number of stalled streams evicted on all tunnels that share these settings.
     pub stalled: Arc<AtomicU64>,
-    /// Counts the bytes of all tunnels that share these settings.
+    /// The bytes of all tunnels that share these settings.
     pub moved: Arc<ByteCounters>,
 }
 
-/// Bytes transferred over tunnels, including HTTP/2 framing and excluding TLS overhead.
+/// The bytes transferred over tunnels, including HTTP/2 framing and excluding TLS overhead.
 #[derive(Debug, Default)]
 pub struct ByteCounters {
     received: AtomicU64,
@@ -68,12 +68,13 @@ impl ByteCounters {
 
     /// Adds the growth since the last call to `all`. `flushed` holds the totals at that call.
     pub(crate) fn flush_into(&self, flushed: &ByteCounters, all: &ByteCounters) {
-        let each = |count: fn(&ByteCounters) -> &AtomicU64| {
-            let now = count(self).load(Relaxed);
-            count(all).fetch_add(now - count(flushed).swap(now, Relaxed), Relaxed);
+        let flush = |own: &AtomicU64, flushed: &AtomicU64, all: &AtomicU64| {
+            let total = own.load(Relaxed);
+            let previous = flushed.swap(total, Relaxed);
+            all.fetch_add(total - previous, Relaxed);
         };
-        each(|moved| &moved.received);
-        each(|moved| &moved.sent);
+        flush(&self.received, &flushed.received, &all.received);
+        flush(&self.sent, &flushed.sent, &all.sent);
     }
 }
 
@@ -110,17 +111,18 @@ impl Settings {
         ShortQueue::new(io, socket)
     }
 
-    /// The longest outage after which a session may still be open, with a margin. Layers below it must not end sooner.
+    /// Returns the longest outage after which a session may still be open, with a margin. The layers below it must not
+    /// end sooner.
     pub fn max_outage(&self) -> Duration {
         self.ping_interval + self.ping_timeout + self.session_timeout + Duration::from_secs(45)
     }
 
-    /// The maximum stream window, capped at a quarter of the tunnel's budget.
+    /// Returns the maximum stream window, capped at a quarter of the tunnel's budget.
     pub(crate) fn max_window(&self) -> u32 {
         self.stream_window.min(self.connection_window / 4).max(limits::MIN_STREAM_WINDOW)
     }
 
-    /// The h2 client a node (or a node's peer link) runs on a tunnel.
+    /// Configures the h2 client that a node runs on a tunnel or peer link.
     ///
     /// A node resets a stream whenever a client disconnects, and response frames already in flight still arrive. Once
     /// h2 has forgotten the stream, it counts each such frame as a local error and closes the tunnel after 1,024. So it
@@ -130,7 +132,7 @@ impl Settings {
         builder
             .enable_push(false)
             .max_concurrent_streams(0)
-            // Applies until the peer's SETTINGS arrive.
+            // This limit applies until the peer's SETTINGS arrive.
             .initial_max_send_streams(limits::MAX_STREAMS as usize)
             .max_concurrent_reset_streams(limits::MAX_REMEMBERED_RESETS)
             .max_local_error_reset_streams(None)
@@ -143,7 +145,7 @@ impl Settings {
         builder
     }
 
-    /// The h2 server an agent (or a node's peer port) runs on a tunnel.
+    /// Configures the h2 server that an agent, or a node's peer port, runs on a tunnel.
     ///
     /// The peer is a node, which resets a stream whenever a client disconnects. The rapid-reset protection meant for
     /// browsers would let a few such clients close the whole tunnel, so it is disabled.

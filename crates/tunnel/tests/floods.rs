@@ -55,7 +55,7 @@ async fn streams_that_were_reset_are_not_accepted() {
     assert_eq!(session.accept().await.unwrap().unwrap().request.uri().path(), "/open");
 }
 
-/// Single-threaded, so a loop that never yields starves the other tasks and fails the test.
+/// The runtime is single-threaded, so a loop that never yields starves the other tasks and fails the test.
 #[tokio::test]
 async fn tasks_of_streams_that_were_reset_do_not_pile_up() {
     let streams = limits::MAX_PENDING_RESETS - 1;

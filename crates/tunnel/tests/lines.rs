@@ -58,12 +58,11 @@ impl Tunnel {
             }
         });
         let (opener, driver, control) = node::handshake(near, &node).await.unwrap();
-        Tunnel {
-            opener,
-            incoming,
-            delivery,
-            driver: tokio::spawn(async move { (driver.run().await, control).0 }),
-        }
+        let driver = tokio::spawn(async move {
+            let _control = control;
+            driver.run().await
+        });
+        Tunnel { opener, incoming, delivery, driver }
     }
 
     /// Opens a stream, and returns both ends of its request body and of its response body.

@@ -314,7 +314,7 @@ async fn a_blocked_stream_does_not_hoard_the_connection_window() {
             }
             let stream = respond.send_response(Response::new(()), false).unwrap();
             if shut.len() == 1 {
-                // Never read.
+                // This stream is never read.
                 shut.push((stream, request.into_body()));
                 continue;
             }
@@ -448,14 +448,14 @@ async fn copy_delayed(
 
 #[test]
 fn idle_tunnel_state_stays_small() {
-    // Not counted here: 24 KiB of h2's buffers, and the boxed connection.
+    // These sizes leave out 24 KiB of h2's buffers, and the boxed connection.
     let max = [
         (size_of::<node::Driver<DuplexStream>>(), 24),
         (size_of::<AgentSession<DuplexStream>>(), 72),
         (size_of::<Opener>(), 48),
     ];
     assert!(max.iter().all(|(size, max)| size <= max), "{max:?}");
-    // Per-stream state.
+    // These bound the state of each stream.
     assert!(size_of::<Receiver>() <= 112);
     assert!(limits::START_WINDOW as usize <= MIB / 4);
 }

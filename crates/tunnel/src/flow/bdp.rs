@@ -22,14 +22,16 @@ use tokio::time::Instant;
 
 use crate::limits::MAX_FRAME;
 
-/// Initial delay after a sample that changed nothing. Each sample costs a small frame each way, so the delay doubles.
+/// The initial delay after a sample that changed nothing. Each sample costs a small frame each way, so the delay
+/// doubles.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-/// Maximum delay between samples.
+/// The maximum delay between samples.
 const MAX_BACKOFF: Duration = Duration::from_secs(10);
 /// A window should last at least this long. On a busy machine, the thread at each end waits about 2 ms for a core.
 const FAST_WINDOW_TIME: Duration = Duration::from_millis(4);
-/// Limit on growth by [`FAST_WINDOW_TIME`], in bytes: a client that stops reading pins a full window. It is a multiple
-/// of the maximum frame size; otherwise each window would end in a split frame, costing an extra write per hop.
+/// The limit on growth by [`FAST_WINDOW_TIME`], in bytes, since a client that stops reading pins a full window. It is a
+/// multiple of the maximum frame size; otherwise each window would end in a split frame, costing an extra write per
+/// hop.
 const MAX_FAST_WINDOW: u32 = 8 * MAX_FRAME;
 /// Throughput is measured over this many windows, since a single window can arrive in one burst on any link.
 const WINDOWS_PER_INTERVAL: u32 = 8;
@@ -39,13 +41,13 @@ const WINDOWS_PER_INTERVAL: u32 = 8;
 pub(crate) struct BdpEstimator {
     window: u32,
     max: u32,
-    /// Per-stream throughput when the window last grew, in bytes per second.
+    /// The throughput of one stream when the window last grew, in bytes per second.
     rate: u64,
-    /// Total bytes received at the end of the last sample.
+    /// The total bytes received at the end of the last sample.
     seen: u64,
     backoff: Backoff,
     next_sample_at: Instant,
-    /// Start of the current throughput interval, and the total bytes received by then.
+    /// The start of the current throughput interval, and the total bytes received by then.
     interval: (Instant, u64),
 }
 
@@ -63,12 +65,12 @@ impl BdpEstimator {
         }
     }
 
-    /// The estimated window that a stream needs.
+    /// Returns the estimated window that a stream needs.
     pub(crate) fn window(&self) -> u32 {
         self.window
     }
 
-    /// Whether to take a new sample: the backoff has passed and enough data has arrived.
+    /// Returns whether to take a new sample, which is when the backoff has passed and enough data has arrived.
     pub(crate) fn is_due(&self, received: u64, now: Instant) -> bool {
         self.window < self.max
             && received.saturating_sub(self.seen) >= u64::from(self.window / 2)
@@ -88,8 +90,8 @@ impl BdpEstimator {
         self.interval = (now, received);
     }
 
-    /// Doubles the window if a sample has used a third of it without any queueing. A paced sender that was limited by the
-    /// window speeds up too slowly for [`BdpEstimator::record`]. Returns whether it did.
+    /// Doubles the window if a sample has used a third of it without any queueing, and returns whether it did. A paced
+    /// sender that was limited by the window speeds up too slowly for [`BdpEstimator::record`].
     pub(crate) fn grow_if_unqueued(&mut self, bytes: u64, rtt: Duration, min_rtt: Duration) -> bool {
         let is_limited =
             bytes >= u64::from(self.window) / 3 && rtt < min_rtt + min_rtt / 4 && rtt > FAST_WINDOW_TIME;
@@ -141,7 +143,7 @@ mod tests {
         assert!(!bdp.is_due(100 * KIB, start) && bdp.is_due(128 * KIB, start));
         bdp.record(250 * KIB, ROUND_TRIP, 250 * KIB, start);
         assert_eq!(bdp.window(), 512 << 10);
-        // Far less than a window per round trip: the bottleneck is elsewhere, so sampling backs off.
+        // This is far less than a window per round trip, so the bottleneck is elsewhere and sampling backs off.
         bdp.record(300 * KIB, ROUND_TRIP, 600 * KIB, start);
         assert_eq!(bdp.window(), 512 << 10);
         assert!(

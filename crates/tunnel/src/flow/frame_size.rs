@@ -11,15 +11,17 @@ use tokio::time::Instant;
 
 use crate::limits::{MAX_FRAME, SMALL_FRAME};
 
-/// Lower bound of the frame size limit, in bytes: 3 ms at 20 Mbit/s.
+/// The lower bound of the frame size limit, in bytes. It takes 3 ms at 20 Mbit/s.
 const MIN_FRAME: usize = 8 << 10;
-/// The same for a transfer, beside which other streams wait: 16 ms at 1 Mbit/s.
+/// The lower bound of a transfer's frame size, in bytes. Other streams wait for such a frame, which takes 16 ms at 1
+/// Mbit/s.
 const MIN_TRANSFER_FRAME: usize = 2 << 10;
-/// Interval for measuring the send rate. With a shorter one, filling the socket buffers would look like a fast link.
+/// The interval for measuring the send rate. With a shorter one, filling the socket buffers would look like a fast
+/// link.
 const INTERVAL: Duration = Duration::from_millis(32);
 /// The frame size is the bytes sent in one interval divided by this.
 const FRAMES_PER_INTERVAL: usize = 16;
-/// Memory page size, in bytes.
+/// The size of a memory page, in bytes.
 const PAGE: usize = 4 << 10;
 /// From this size on, a slow copy costs more than an extra frame. See [`unaligned`].
 const LARGE: usize = 64 << 10;
@@ -28,7 +30,7 @@ const LARGE: usize = 64 << 10;
 #[derive(Debug)]
 pub(crate) struct FrameSize(Mutex<SendRate>);
 
-/// Bytes sent in the current and the previous interval.
+/// The bytes sent in the current and the previous interval.
 #[derive(Debug)]
 struct SendRate {
     began: Instant,
@@ -49,7 +51,8 @@ impl FrameSize {
     /// Returns a transfer's frame size, and how many bytes it may queue in h2.
     pub(crate) fn of_transfer(&self) -> (usize, usize) {
         let sent = self.0.lock().count(0);
-        ((sent / FRAMES_PER_INTERVAL).clamp(MIN_TRANSFER_FRAME, MAX_FRAME as usize), sent.max(MIN_FRAME))
+        let frame_size = (sent / FRAMES_PER_INTERVAL).clamp(MIN_TRANSFER_FRAME, MAX_FRAME as usize);
+        (frame_size, sent.max(MIN_FRAME))
     }
 
     /// Returns how many of the `pending` bytes fit in one frame.
@@ -57,7 +60,8 @@ impl FrameSize {
         if pending <= MIN_FRAME {
             return pending;
         }
-        pending.min((self.0.lock().count(0) / FRAMES_PER_INTERVAL).clamp(MIN_FRAME, MAX_FRAME as usize))
+        let sent = self.0.lock().count(0);
+        pending.min((sent / FRAMES_PER_INTERVAL).clamp(MIN_FRAME, MAX_FRAME as usize))
     }
 }
 

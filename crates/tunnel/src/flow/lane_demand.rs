@@ -11,15 +11,16 @@ use crate::limits::MAX_BULK_LANES;
 
 /// A PING that is delayed by this much has waited in a queue. Less is not worth a handshake.
 pub(crate) const MAX_DELAY: Duration = Duration::from_millis(15);
-/// The samples for which a lane's congestion window may grow before the lane is judged.
+/// The samples for which a lane's congestion window may grow before any of them counts.
 const WARM_UP_SAMPLES: u32 = 2;
 /// The consecutive samples of an empty line that justify more connections. A single one may follow a back-off.
 const LOSS_BASED_SAMPLES: u32 = 2;
-/// The same with BBR, which drains the queue for a few round trips now and then.
+/// The consecutive samples of an empty line that justify more connections with BBR, which drains the queue for a few
+/// round trips now and then.
 const BBR_SAMPLES: u32 = 8;
 /// BBR keeps a short queue on a full line, so only a delay below this counts as an empty one.
 const MIN_BBR_DELAY: Duration = Duration::from_millis(3);
-/// On a long line, that limit is the round-trip time divided by this, which allows for jitter.
+/// On a long line, the round-trip time divided by this replaces [`MIN_BBR_DELAY`], which allows for jitter.
 const BBR_DELAY_DIVISOR: u32 = 16;
 /// With this many bytes in flight, a connection may be limited by its socket buffers.
 const LARGE_WINDOW: u64 = 1 << 20;
@@ -52,7 +53,7 @@ pub(crate) struct Sample {
     pub(crate) min_rtt: Duration,
     /// By how much a PING on the tunnel exceeded `min_rtt`.
     pub(crate) line_delay: Duration,
-    /// The same for a PING on the lane, which also waits in the lane's send queue.
+    /// By how much a PING on the lane exceeded `min_rtt`. That PING also waits in the lane's send queue.
     pub(crate) lane_delay: Duration,
     /// The bytes that the lane carried per round trip.
     pub(crate) in_flight: u64,
@@ -64,7 +65,7 @@ pub(crate) struct LaneDemand {
     samples: u32,
     /// The latest consecutive samples in which the lane was saturated and the line was not.
     saturated_samples: u32,
-    /// The sum of [`Sample::in_flight`] over those.
+    /// The sum of [`Sample::in_flight`] over the saturated samples.
     saturated_in_flight: u64,
 }
 
@@ -80,6 +81,7 @@ impl LaneDemand {
             self.saturated_in_flight = 0;
             return None;
         }
+
         self.saturated_samples += 1;
         self.saturated_in_flight += sample.in_flight;
         let window = self.saturated_in_flight / u64::from(self.saturated_samples);
@@ -94,7 +96,7 @@ impl LaneDemand {
 }
 
 impl Sample {
-    /// Whether the connection limits the transfers. Otherwise their sources or readers do.
+    /// Returns whether the connection limits the transfers, and not their sources or readers.
     fn is_lane_saturated(&self) -> bool {
         self.lane_delay >= MAX_DELAY || self.in_flight >= LARGE_WINDOW
     }

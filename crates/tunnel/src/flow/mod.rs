@@ -1,4 +1,12 @@
 //! Flow control: window sizes, frame sizes and receive buffers.
+//!
+//! Start with `windows.rs`, whose `Windows` is the state that a connection shares with all of its streams.
+//!
+//! - On the receiving side, `bdp.rs` sizes the stream windows, and `recv_buffer.rs` merges small frames.
+//! - On the sending side, `read_size.rs` and `frame_size.rs` size the reads and the frames, and `payloads.rs` spares
+//!   the replay buffer a copy of large ones.
+//! - `transfer.rs` tracks the streams that carry much data, and `lane_demand.rs` decides whether they need another bulk
+//!   lane.
 
 pub(crate) mod bdp;
 pub(crate) mod frame_size;

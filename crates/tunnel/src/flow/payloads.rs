@@ -12,22 +12,31 @@ const MIN_SHARED: usize = 48 << 10;
 /// Further chunks are copied, which keeps a search short. A transfer queues about two.
 const MAX_CHUNKS: usize = 256;
 
-/// Oldest first, which is about the order in which h2 writes them.
+/// The queued chunks, oldest first, which is about the order in which h2 writes them.
 #[derive(Debug, Default)]
 pub(crate) struct Payloads(Mutex<VecDeque<Bytes>>);
 
 /// A chunk that [`Payloads::share`] can return, until this is dropped.
-pub(crate) struct Payload(Bytes, Option<Arc<Payloads>>);
+pub(crate) struct Payload {
+    data: Bytes,
+    /// The queue that lists the chunk, unless the chunk is too small or the queue was full.
+    queue: Option<Arc<Payloads>>,
+}
 
 impl Payloads {
+    /// Lists a chunk that is about to be sent, if it is worth sharing and there is room.
     pub(crate) fn add(self: &Arc<Self>, data: Bytes) -> Payload {
-        let queued =
-            (data.len() >= MIN_SHARED).then(|| self.0.lock()).filter(|queued| queued.len() < MAX_CHUNKS);
-        let owner = queued.map(|mut queued| queued.push_back(data.clone())).map(|()| self.clone());
-        Payload(data, owner)
+        if data.len() >= MIN_SHARED {
+            let mut queued = self.0.lock();
+            if queued.len() < MAX_CHUNKS {
+                queued.push_back(data.clone());
+                return Payload { data, queue: Some(self.clone()) };
+            }
+        }
+        Payload { data, queue: None }
     }
 
-    /// A reference to `slice`, if it is a part of a queued chunk.
+    /// Returns a reference to `slice`, if it is a part of a queued chunk.
     pub(crate) fn share(&self, slice: &[u8]) -> Option<Bytes> {
         if slice.len() < MIN_SHARED {
             return None;
@@ -43,14 +52,15 @@ impl Payloads {
 
 impl AsRef<[u8]> for Payload {
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        &self.data
     }
 }
 
 impl Drop for Payload {
     fn drop(&mut self) {
-        let Some(mut queued) = self.1.as_ref().map(|payloads| payloads.0.lock()) else { return };
-        if let Some(at) = queued.iter().position(|chunk| std::ptr::eq(&**chunk, &*self.0)) {
+        let Some(queue) = &self.queue else { return };
+        let mut queued = queue.0.lock();
+        if let Some(at) = queued.iter().position(|chunk| std::ptr::eq(&**chunk, &*self.data)) {
             queued.remove(at);
         }
     }

@@ -14,21 +14,21 @@ use tokio_util::io::poll_read_buf;
 
 use crate::limits::MAX_FRAME;
 
-/// Minimum read buffer, in bytes: one TLS record.
+/// The minimum size of the read buffer, in bytes, which is one TLS record.
 const MIN_READ: usize = 16 << 10;
 /// The read buffer is this multiple of the previous read.
 const GROWTH: usize = 4;
-/// Maximum read buffer, in bytes, until [`LONG_TRANSFER`] bytes have been read.
+/// The maximum size of the read buffer, in bytes, until [`LONG_TRANSFER`] bytes have been read.
 const MAX_EARLY_READ: usize = MAX_FRAME as usize / 4;
-/// Bytes after which a transfer counts as long. A stalled transfer usually fills its windows and sockets earlier.
+/// The bytes after which a transfer counts as long. A stalled transfer usually fills its windows and sockets earlier.
 const LONG_TRANSFER: usize = 16 << 20;
 
 /// The size of one connection's reads.
 #[derive(Debug, Default)]
 pub struct ReadSize {
-    /// Bytes returned by the last read.
+    /// The bytes returned by the last read.
     last: usize,
-    /// Bytes returned by all reads.
+    /// The bytes returned by all reads.
     total: usize,
 }
 

@@ -20,7 +20,7 @@ use crate::limits::{MERGED_CHUNK, SMALL_FRAME};
 #[derive(Debug)]
 pub struct RecvBuffer {
     stream: RecvStream,
-    /// Bytes taken out of h2 whose window has not been released: those in `queue` and those the reader holds.
+    /// The bytes taken out of h2 whose window has not been released: those in `queue` and those the reader holds.
     unreleased: usize,
     queue: ChunkQueue,
 }
@@ -31,7 +31,7 @@ impl RecvBuffer {
         RecvBuffer { stream, unreleased, queue: ChunkQueue::default() }
     }
 
-    /// Bytes received whose window has not been released.
+    /// Returns the bytes received whose window has not been released.
     pub fn used(&mut self) -> usize {
         self.stream.flow_control().used_capacity()
     }
@@ -39,7 +39,7 @@ impl RecvBuffer {
     /// Releases the window of bytes that the reader has consumed.
     pub fn release(&mut self, bytes: usize) {
         self.unreleased = self.unreleased.saturating_sub(bytes);
-        // Fails only when releasing more than is held.
+        // This fails only when releasing more than is held.
         let _ = self.stream.flow_control().release_capacity(bytes);
     }
 
@@ -63,12 +63,13 @@ impl RecvBuffer {
         self.stream.poll_trailers(cx)
     }
 
-    /// Whether everything has been read, including trailers.
+    /// Returns whether everything has been read, including trailers.
     pub fn is_end_stream(&self) -> bool {
         self.queue.is_empty() && self.stream.is_end_stream()
     }
 
-    /// Like [`RecvBuffer::gather`], for the reader's own task, which is woken when more data arrives.
+    /// Moves all pending data out of h2, like [`RecvBuffer::gather`]. Only the reader's own task may call this, and it
+    /// is woken when more data arrives.
     pub fn read_ahead(&mut self, cx: &mut Context<'_>) {
         while let Poll::Ready(Some(Ok(data))) = self.stream.poll_data(cx) {
             self.unreleased += data.len();
@@ -102,24 +103,34 @@ impl ChunkQueue {
     }
 
     fn push(&mut self, data: Bytes) {
-        if data.len() < SMALL_FRAME {
-            self.small.extend_from_slice(&data);
-        }
-        if self.small.len() >= MERGED_CHUNK || data.len() >= SMALL_FRAME && !self.small.is_empty() {
-            self.chunks.push_back(std::mem::take(&mut self.small).freeze());
-        }
         if data.len() >= SMALL_FRAME {
+            self.seal_small();
             self.chunks.push_back(data);
+            return;
+        }
+        self.small.extend_from_slice(&data);
+        if self.small.len() >= MERGED_CHUNK {
+            self.seal_small();
         }
     }
 
-    /// Frees the queue's memory once it is empty, since there can be many streams.
+    /// Turns the merged small chunks, if there are any, into a chunk of their own.
+    fn seal_small(&mut self) {
+        if !self.small.is_empty() {
+            self.chunks.push_back(std::mem::take(&mut self.small).freeze());
+        }
+    }
+
+    /// Removes the first chunk. It frees the queue's memory once that is empty, since there can be many streams.
     fn pop(&mut self) -> Option<Bytes> {
         let chunk = self.chunks.pop_front();
         if self.chunks.is_empty() {
             self.chunks = VecDeque::new();
         }
-        chunk.or_else(|| (!self.small.is_empty()).then(|| std::mem::take(&mut self.small).freeze()))
+        if chunk.is_none() && !self.small.is_empty() {
+            return Some(std::mem::take(&mut self.small).freeze());
+        }
+        chunk
     }
 }
 

@@ -1,5 +1,5 @@
-//! Transfers: the directions of streams that carry much data. The owner of the stream half shares this state with those
-//! who pace it, time it out or move it to a bulk lane.
+//! Transfers, which are the directions of streams that carry much data. The owner of the stream half shares this state
+//! with the tasks that pace it, time it out or move it to a bulk lane.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use super::windows::{Registered, Windows};
 use crate::limits::{MAX_MOVES, TRANSFER};
 use crate::liveness::line::Line;
 
-/// Bytes of progress after which [`Windows::transferring`] is notified.
+/// The bytes of progress after which [`Windows::transferring`] is notified.
 const NOTIFY_AFTER: u64 = 16 << 10;
 /// A line that holds data for this long explains why a transfer has made no progress.
 const SLOW_LINE: Duration = Duration::from_secs(1);
@@ -28,26 +28,34 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// The transfers that started on one connection.
 type Table = Arc<Mutex<BTreeMap<Key, Arc<Transfer>>>>;
 
+/// The name of a transfer, by the stream on which it started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Key {
-    /// See [`Windows::id`].
+    /// The [`Windows::id`] of the stream's connection.
     pub(crate) connection: [u8; 16],
     pub(crate) stream: u32,
-    /// This end is the sender.
-    pub(crate) sends: bool,
+    pub(crate) direction: Direction,
+}
+
+/// Whether this end receives or sends a transfer's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Direction {
+    Receive,
+    Send,
 }
 
 /// One direction of a stream, at one end.
 #[derive(Debug)]
 pub struct Transfer {
     pub(crate) key: Key,
-    /// Bytes in h2's send queue.
+    /// The bytes in h2's send queue.
     queued: AtomicUsize,
+    /// Wakes the sender when h2 has written some of those bytes.
     sender: AtomicWaker,
     progress: Mutex<Progress>,
     pub(crate) carrier: Mutex<Carrier>,
-    /// Marks the bulk lanes to which it has moved as in use, until the last byte is written. The last one is the current
-    /// one. An earlier one may still hold data that a paused reader has not taken.
+    /// The tokens that mark the bulk lanes to which the transfer has moved as in use, until its last byte is written.
+    /// The last lane is the current one. An earlier one may still hold data that a paused reader has not taken.
     pub(crate) lanes: Mutex<Vec<Arc<()>>>,
 }
 
@@ -55,13 +63,13 @@ pub struct Transfer {
 struct Progress {
     bytes: u64,
     at: Instant,
-    /// `bytes` at the last [`Transfer::take_recent`].
+    /// The value of `bytes` at the last [`Transfer::take_recent`].
     sampled: u64,
-    /// `bytes` when the line last explained a lack of progress.
+    /// The value of `bytes` when the line last explained a lack of progress.
     excused: u64,
     /// The declared length, or 0.
     length: u64,
-    /// The connection on which it last made progress.
+    /// The connection on which the transfer last made progress.
     line: Arc<Line>,
     /// How often this end has switched to a carrier.
     moves: usize,
@@ -70,29 +78,44 @@ struct Progress {
 /// The stream on a bulk lane with which a transfer continues.
 #[derive(Debug)]
 pub(crate) enum Carrier {
+    /// The transfer has no carrier, and can take one.
     None,
-    /// For the sender, which switches to it before its next data.
+    /// The sender switches to this stream before its next data.
     Send(SendStream<Bytes>, Arc<Windows>),
-    /// For the receiver, which switches when the sender has.
+    /// The receiver switches to this stream once the sender has.
     Receive(oneshot::Receiver<Registered>),
     /// The transfer is switching to a carrier, has ended, or cannot move.
     Closed,
 }
 
-/// Keeps a transfer in its connection's table.
+/// A guard that keeps a transfer in its connection's table.
 #[derive(Debug)]
-pub(crate) struct Listed(pub(crate) Arc<Transfer>, Table);
+pub(crate) struct Listed {
+    transfer: Arc<Transfer>,
+    table: Table,
+}
+
+impl std::ops::Deref for Listed {
+    type Target = Arc<Transfer>;
+
+    fn deref(&self) -> &Arc<Transfer> {
+        &self.transfer
+    }
+}
 
 /// Data that counts as queued until h2 drops it.
-struct Queued<T: AsRef<[u8]>>(T, Arc<Transfer>);
+struct Queued<T: AsRef<[u8]>> {
+    data: T,
+    transfer: Arc<Transfer>,
+}
 
 impl Windows {
     /// Starts a transfer on a stream that has carried `bytes` so far.
-    pub(crate) fn transfer(&self, stream: StreamId, sends: bool, bytes: u32) -> Listed {
+    pub(crate) fn transfer(&self, stream: StreamId, direction: Direction, bytes: u32) -> Listed {
         let connection = *self.id.get_or_init(rand::random);
         let bytes = bytes.into();
         let transfer = Arc::new(Transfer {
-            key: Key { connection, stream: stream.as_u32(), sends },
+            key: Key { connection, stream: stream.as_u32(), direction },
             queued: AtomicUsize::new(0),
             sender: AtomicWaker::new(),
             progress: Mutex::new(Progress {
@@ -109,7 +132,7 @@ impl Windows {
         });
         let table = self.table().clone();
         table.lock().insert(transfer.key, transfer.clone());
-        Listed(transfer, table)
+        Listed { transfer, table }
     }
 
     fn table(&self) -> &Table {
@@ -119,7 +142,7 @@ impl Windows {
             .expect("only this function sets it")
     }
 
-    /// The transfers that started on this connection.
+    /// Returns the transfers that started on this connection.
     pub(crate) fn transfers(&self) -> Vec<Arc<Transfer>> {
         self.table().lock().values().cloned().collect()
     }
@@ -128,7 +151,7 @@ impl Windows {
         self.table().lock().get(&key).cloned()
     }
 
-    /// The bytes that those transfers have queued for sending.
+    /// Returns the bytes that this connection's transfers have queued for sending.
     pub fn queued(&self) -> u64 {
         self.transfers().iter().map(|transfer| transfer.queued.load(SeqCst) as u64).sum()
     }
@@ -153,18 +176,21 @@ impl Transfer {
         self.progress.lock().length = length;
     }
 
-    /// The bytes since the last call.
+    /// Returns the bytes that the transfer has carried since the last call.
     pub(crate) fn take_recent(&self) -> u64 {
         let progress = &mut *self.progress.lock();
-        progress.bytes - std::mem::replace(&mut progress.sampled, progress.bytes)
+        let recent = progress.bytes - progress.sampled;
+        progress.sampled = progress.bytes;
+        recent
     }
 
-    /// Whether it has made progress recently.
+    /// Returns whether the transfer has made progress recently.
     pub(crate) fn is_active(&self) -> bool {
         self.progress.lock().at.elapsed() < IDLE_AFTER
     }
 
-    /// Whether it runs on this connection, and could leave it. That excludes a transfer whose last move is incomplete.
+    /// Returns whether the transfer runs on this connection and could leave it, which it cannot while its last move is
+    /// incomplete.
     pub(crate) fn can_leave(&self, connection: &Windows) -> bool {
         let assigned_lanes = self.lanes.lock().len();
         let can_take_carrier = matches!(*self.carrier.lock(), Carrier::None);
@@ -175,7 +201,7 @@ impl Transfer {
             && Arc::ptr_eq(&progress.line, connection.line())
     }
 
-    /// Returns false, and drops the carrier, if the transfer cannot take one.
+    /// Gives the transfer a carrier. Returns false, and drops the carrier, if the transfer cannot take one.
     pub(crate) fn offer(&self, offered: Carrier) -> bool {
         let carrier = &mut *self.carrier.lock();
         let is_free = matches!(carrier, Carrier::None);
@@ -185,6 +211,7 @@ impl Transfer {
         is_free
     }
 
+    /// Takes the offered carrier, if there is one. No other can then be offered before [`Transfer::complete_move`].
     pub(crate) fn take_carrier(&self) -> Carrier {
         match &mut *self.carrier.lock() {
             Carrier::None => Carrier::None,
@@ -207,16 +234,17 @@ impl Transfer {
     pub(crate) fn queue(self: &Arc<Self>, data: Bytes, windows: &Windows) -> Bytes {
         self.queued.fetch_add(data.len(), SeqCst);
         match windows.payloads.get() {
-            Some(payloads) => Bytes::from_owner(Queued(payloads.add(data), self.clone())),
-            None => Bytes::from_owner(Queued(data, self.clone())),
+            Some(payloads) => Bytes::from_owner(Queued { data: payloads.add(data), transfer: self.clone() }),
+            None => Bytes::from_owner(Queued { data, transfer: self.clone() }),
         }
     }
 
-    /// Ready when at most `max` bytes are queued.
+    /// Polls until at most `max` bytes are queued.
     pub(crate) fn poll_queued(&self, cx: &Context<'_>, max: usize) -> Poll<()> {
         if self.queued.load(SeqCst) > max {
             self.sender.register(cx.waker());
         }
+        // Checking again catches a wakeup that came before the registration.
         if self.queued.load(SeqCst) > max { Poll::Pending } else { Poll::Ready(()) }
     }
 
@@ -245,21 +273,21 @@ impl Transfer {
 
 impl Drop for Listed {
     fn drop(&mut self) {
-        self.1.lock().remove(&self.0.key);
+        self.table.lock().remove(&self.transfer.key);
         // h2 drops `Queued` under its own lock, which dropping a stream would take again.
-        *self.0.carrier.lock() = Carrier::Closed;
+        *self.transfer.carrier.lock() = Carrier::Closed;
     }
 }
 
 impl<T: AsRef<[u8]>> AsRef<[u8]> for Queued<T> {
     fn as_ref(&self) -> &[u8] {
-        self.0.as_ref()
+        self.data.as_ref()
     }
 }
 
 impl<T: AsRef<[u8]>> Drop for Queued<T> {
     fn drop(&mut self) {
-        self.1.queued.fetch_sub(self.0.as_ref().len(), SeqCst);
-        self.1.sender.wake();
+        self.transfer.queued.fetch_sub(self.data.as_ref().len(), SeqCst);
+        self.transfer.sender.wake();
     }
 }

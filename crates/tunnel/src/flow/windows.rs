@@ -29,37 +29,40 @@ use crate::limits::{ACTIVE_WITHIN, BYTE_STREAM_TIMEOUT_FACTOR, MIN_STREAM_WINDOW
 use crate::liveness::line::Line;
 use crate::settings::{ByteCounters, Settings};
 
-/// Tracks the unread data of one tunnel's streams. Shared by its driver and every [`crate::stream::receive::Receiver`].
+/// The state that a connection's driver shares with its streams. Above all, it tracks the unread data of every
+/// [`crate::stream::receive::Receiver`].
 #[derive(Debug)]
 pub struct Windows {
     start: Instant,
-    /// Bytes on the underlying connection, including framing.
+    /// The bytes on the underlying connection, including framing.
     moved: ByteCounters,
     /// The part of `moved` already added to `all_moved`. Flushing periodically avoids contention on the shared
     /// counters.
     flushed: ByteCounters,
+    /// The bytes of all tunnels that share these settings.
     all_moved: Arc<ByteCounters>,
     frame_size: FrameSize,
     line: Arc<Line>,
-    /// Names the connection's streams on other connections. Random, and known only to its two ends.
+    /// The ID by which other connections refer to this one's streams. It is random, and known only to the two ends.
     pub(crate) id: OnceLock<[u8; 16]>,
-    /// Set if what is sent also goes into a replay buffer.
+    /// The large chunks in the send queue. This is set only if what is sent also goes into a replay buffer.
     pub(crate) payloads: OnceLock<Arc<Payloads>>,
     /// The table of `transfer.rs`, which builds on this module. Most connections never need one.
     pub(super) transfers: OnceLock<Box<dyn Any + Send + Sync>>,
-    /// Both ends can move transfers to bulk lanes.
+    /// Whether both ends can move transfers to bulk lanes.
     pub(crate) can_move: AtomicBool,
-    /// Only the node's end has it, since that decides about bulk lanes.
+    /// What the handshake has shown about the two ends. Only the node's end has this, since it decides about bulk
+    /// lanes.
     pub(crate) ends: OnceLock<Ends>,
-    /// Notified when a transfer has made progress.
+    /// The signal that a transfer has made progress.
     pub(crate) transferring: Notify,
-    /// Body bytes that were read or discarded.
+    /// The body bytes that were read or discarded.
     consumed: AtomicU64,
-    /// See [`Windows::short_stream_bytes`].
+    /// The counter behind [`Windows::short_stream_bytes`].
     short_stream_bytes: AtomicU64,
-    /// Streams evicted on this tunnel.
+    /// The streams evicted on this tunnel.
     stalled: AtomicU64,
-    /// Streams evicted on all tunnels that share these settings.
+    /// The streams evicted on all tunnels that share these settings.
     all_stalled: Arc<AtomicU64>,
     streams: Mutex<HashMap<StreamId, Arc<Slot>>>,
 }
@@ -67,17 +70,17 @@ pub struct Windows {
 /// A stream that is still arriving.
 #[derive(Debug)]
 pub(crate) struct Slot {
-    /// `None` after eviction. Taking the stream out frees its data, whatever its reader is doing.
+    /// The stream, or `None` after eviction. Taking it out frees its data, whatever its reader is doing.
     stream: Mutex<Option<RecvBuffer>>,
     evicted: AtomicBool,
-    /// Time of the last read, in milliseconds since the tunnel started.
+    /// The time of the last read, in milliseconds since the tunnel started.
     last_read: AtomicU64,
-    /// The reader has since found nothing to read, so it is not the cause of that time.
+    /// Whether the reader has found nothing to read since `last_read`, in which case it has not stalled.
     was_empty: AtomicBool,
-    /// Multiplier for the stall timeout. See [`BYTE_STREAM_TIMEOUT_FACTOR`].
+    /// The multiplier for the stall timeout, which is 1 or [`BYTE_STREAM_TIMEOUT_FACTOR`].
     timeout_factor: AtomicU64,
     evict_waker: AtomicWaker,
-    /// The stream on which the data continues.
+    /// The stream on which the data continues after a move to a bulk lane.
     next: OnceLock<Arc<Slot>>,
 }
 
@@ -103,12 +106,20 @@ impl Drop for Registered {
 /// The result of one scan of a tunnel's streams.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct HeldBytes {
-    /// Unread bytes in all streams.
+    /// The unread bytes in all streams.
     pub(crate) bytes: u64,
-    /// Streams with at least one unread byte.
+    /// The streams with at least one unread byte.
     pub(crate) streams: u64,
-    /// Streams with no unread bytes that were read recently.
+    /// The streams with no unread bytes that were read recently.
     pub(crate) active: u64,
+}
+
+/// A stream in which a scan has found unread data.
+struct Holding {
+    slot: Arc<Slot>,
+    bytes: u64,
+    /// The milliseconds since the last read.
+    idle: u64,
 }
 
 impl Drop for Windows {
@@ -140,27 +151,27 @@ impl Windows {
         })
     }
 
-    /// The number of stalled streams evicted since the tunnel started.
+    /// Returns the number of stalled streams evicted since the tunnel started.
     pub fn stalled(&self) -> u64 {
         self.stalled.load(Relaxed)
     }
 
-    /// The bytes that this tunnel has received and sent so far.
+    /// Returns the bytes that this tunnel has received and sent so far.
     pub fn own_bytes(&self) -> [u64; 2] {
         self.moved.by_direction().map(|(_, bytes)| bytes)
     }
 
-    /// Byte totals of all tunnels that share these settings, as of each tunnel's last PING.
+    /// Returns the byte totals of all tunnels that share these settings, as of each tunnel's last PING.
     pub fn moved(&self) -> &Arc<ByteCounters> {
         &self.all_moved
     }
 
-    /// Whether the other end is of a release that has bulk lanes.
+    /// Returns whether the other end runs a release that has bulk lanes.
     pub fn can_move(&self) -> bool {
         self.can_move.load(Relaxed)
     }
 
-    /// The state of the connection.
+    /// Returns the state of the connection.
     pub fn line(&self) -> &Arc<Line> {
         &self.line
     }
@@ -173,12 +184,12 @@ impl Windows {
         self.moved.flush_into(&self.flushed, &self.all_moved);
     }
 
-    /// Unread bytes in all streams that are still arriving. Visits every stream.
+    /// Returns the unread bytes in all streams that are still arriving. It visits every stream.
     pub fn held(&self) -> u64 {
         locked(&self.streams).values().map(|slot| slot.used() as u64).sum()
     }
 
-    /// The bytes that streams have ever queued for sending before they became transfers, which count their own.
+    /// Returns the bytes that streams have ever queued for sending before they became transfers, which count their own.
     pub fn short_stream_bytes(&self) -> u64 {
         self.short_stream_bytes.load(Relaxed)
     }
@@ -187,9 +198,9 @@ impl Windows {
         self.short_stream_bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// The number of streams that are still arriving.
+    /// Returns the number of streams that are still arriving.
     pub(crate) fn open(&self) -> u32 {
-        // `MAX_STREAMS` bounds them.
+        // The cast is safe, because `MAX_STREAMS` bounds the count.
         locked(&self.streams).len() as u32
     }
 
@@ -201,7 +212,8 @@ impl Windows {
         self.consumed.load(Relaxed)
     }
 
-    /// An upper bound on the unread bytes. It includes framing, so it keeps growing; callers compare it between scans.
+    /// Returns an upper bound on the unread bytes. It includes framing, so it keeps growing; callers compare it between
+    /// scans.
     pub(crate) fn surplus(&self) -> u64 {
         self.received().saturating_sub(self.consumed.load(Relaxed))
     }
@@ -219,6 +231,7 @@ impl Windows {
         self.consumed.fetch_add(bytes as u64, Relaxed);
     }
 
+    /// Returns the milliseconds since the tunnel started.
     pub(crate) fn now(&self) -> u64 {
         self.start.elapsed().as_millis() as u64
     }
@@ -275,23 +288,29 @@ impl Windows {
             }
             held.bytes += bytes;
             held.streams += 1;
-            // At least 1, so that streams read just now are still ranked by size.
-            holding.push((bytes * idle.max(1), idle, bytes, slot));
+            holding.push(Holding { slot, bytes, idle });
         }
         if held.bytes > budget {
-            holding.sort_unstable_by_key(|(cost, ..)| std::cmp::Reverse(*cost));
-            for (_, idle, bytes, slot) in holding {
-                if held.bytes <= budget / 4 * 3 {
-                    break;
-                }
-                if idle >= STALLED_AFTER.as_millis() as u64 || held.bytes > budget * 2 {
-                    self.evict(&slot);
-                    held.bytes -= bytes;
-                    held.streams -= 1;
-                }
-            }
+            self.evict_costliest(holding, &mut held, budget);
         }
         held
+    }
+
+    /// Evicts streams by the rules of [`Windows::scan`] for a tunnel that is over its budget, and deducts them from
+    /// `held`.
+    fn evict_costliest(&self, mut holding: Vec<Holding>, held: &mut HeldBytes, budget: u64) {
+        // The idle time counts as at least 1, so that streams read just now are still ranked by size.
+        holding.sort_unstable_by_key(|stream| std::cmp::Reverse(stream.bytes * stream.idle.max(1)));
+        for Holding { slot, bytes, idle } in holding {
+            if held.bytes <= budget / 4 * 3 {
+                break;
+            }
+            if idle >= STALLED_AFTER.as_millis() as u64 || held.bytes > budget * 2 {
+                self.evict(&slot);
+                held.bytes -= bytes;
+                held.streams -= 1;
+            }
+        }
     }
 
     fn evict(&self, slot: &Slot) {
@@ -345,14 +364,14 @@ impl Slot {
         self.evict_waker.wake();
     }
 
-    /// Ready once the stream has been evicted.
+    /// Polls until the stream has been evicted.
     pub(crate) fn poll_evicted(&self, cx: &std::task::Context<'_>) -> std::task::Poll<()> {
         // Register before checking, so that an eviction in between is not missed.
         self.evict_waker.register(cx.waker());
-        match self.evicted.load(SeqCst) {
-            true => std::task::Poll::Ready(()),
-            false => self.next.get().map_or(std::task::Poll::Pending, |next| next.poll_evicted(cx)),
+        if self.evicted.load(SeqCst) {
+            return std::task::Poll::Ready(());
         }
+        self.next.get().map_or(std::task::Poll::Pending, |next| next.poll_evicted(cx))
     }
 
     fn used(&self) -> usize {
@@ -364,7 +383,7 @@ impl Slot {
     }
 }
 
-/// Ignores poisoning: nothing panics under these locks, and the data would stay consistent if it did.
+/// Locks a mutex and ignores poisoning. Nothing panics under these locks, and the data would stay consistent if it did.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

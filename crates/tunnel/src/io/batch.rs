@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-/// Unused bytes at the start of the buffer.
+/// The number of unused bytes at the start of the buffer.
 ///
 /// Large allocations are page-aligned, and rustls copies plaintext to offset 5 of one, after the record header. AMD Zen 3
 /// and 4 copy several times slower when the destination's page offset is a few bytes above the source's.
@@ -69,6 +69,8 @@ impl Batch {
         }
     }
 
+    /// Switches to `buffer`, and keeps the previous one as the thread's spare if it is larger than that, but not too
+    /// large.
     fn replace(&mut self, buffer: Vec<u8>) {
         self.start = 0;
         let mut used = std::mem::replace(&mut self.buffer, buffer);

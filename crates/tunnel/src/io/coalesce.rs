@@ -19,6 +19,7 @@ const COALESCE_WINDOW: Duration = Duration::from_micros(50);
 /// Decides whether a connection is polled now or yields first.
 #[derive(Debug)]
 pub(crate) struct Coalescer {
+    /// The time of the last poll that proceeded.
     moved: Instant,
     state: State,
 }

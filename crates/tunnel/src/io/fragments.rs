@@ -17,10 +17,11 @@ const BINARY: u8 = 2;
 const MASKED: u8 = 0x80;
 const MASK_LEN: u64 = 4;
 
+/// A byte stream that rewrites the frame headers that it reads. Writes pass unchanged.
 pub(super) struct Fragments<S> {
     io: S,
     next: Next,
-    /// A binary message has begun, and its final fragment has not.
+    /// Whether a binary message has begun, and its final fragment has not.
     is_in_message: bool,
 }
 
@@ -34,7 +35,7 @@ enum Next {
         length: u64,
         mask: u64,
     },
-    /// The remaining bytes of the mask and the payload. Never 0.
+    /// This many bytes of the mask and the payload remain. The count is never 0.
     Payload(u64),
 }
 
@@ -43,11 +44,12 @@ impl<S> Fragments<S> {
         Fragments { io, next: Next::Opcode, is_in_message: false }
     }
 
-    /// Whether everything that was read consists of whole messages.
+    /// Returns whether everything that was read consists of whole messages.
     pub(super) fn is_between_messages(&self) -> bool {
         self.next == Next::Opcode && !self.is_in_message
     }
 
+    /// Rewrites the next bytes of the stream in place. They may start and end anywhere in a frame.
     pub(super) fn rewrite(&mut self, mut bytes: &mut [u8]) {
         let payload = |len: u64| if len == 0 { Next::Opcode } else { Next::Payload(len) };
         while let Some(byte) = bytes.first_mut() {
@@ -55,7 +57,8 @@ impl<S> Fragments<S> {
             self.next = match self.next {
                 Next::Opcode => {
                     // A frame that is out of sequence is left for tungstenite to reject.
-                    if *byte & OPCODE == if self.is_in_message { CONTINUATION } else { BINARY } {
+                    let expected = if self.is_in_message { CONTINUATION } else { BINARY };
+                    if *byte & OPCODE == expected {
                         self.is_in_message = *byte & FIN == 0;
                         *byte |= FIN | BINARY;
                     } else if self.is_in_message && matches!(*byte & OPCODE, TEXT | BINARY) {

@@ -1,4 +1,8 @@
 //! The byte stream below a session: TCP, TLS, or WebSocket messages.
+//!
+//! h2 runs on the `BufferedIo` of `write_buffer.rs`, which is built from `batch.rs`, `read_ahead.rs` and
+//! `poll_budget.rs`. Below that, `MeteredIo` counts the bytes. `coalesce.rs` decides when a session polls this stack.
+//! `websocket.rs` and `fragments.rs` turn a WebSocket into a byte stream.
 
 mod batch;
 pub(crate) mod coalesce;
@@ -61,6 +65,7 @@ pub(crate) struct MeteredIo<I> {
 }
 
 impl<I> MeteredIo<I> {
+    /// Records the result of a write, and passes it on.
     fn wrote(&self, polled: Poll<Result<usize>>) -> Poll<Result<usize>> {
         match &polled {
             Poll::Ready(Ok(bytes)) => {

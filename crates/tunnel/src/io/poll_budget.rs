@@ -1,4 +1,4 @@
-//! Poll budget that keeps one connection from monopolizing its thread.
+//! The poll budget that keeps one connection from monopolizing its thread.
 //!
 //! A peer that floods small frames is always readable. h2 reads until the socket is empty, and tokio preempts it only
 //! after 128 reads, or about 100,000 frames, while every other task on the thread waits. Frames also differ in cost:
@@ -19,11 +19,11 @@ use tokio::time::Instant;
 
 use crate::limits::MAX_FRAME;
 
-/// Maximum time spent reading without yielding: a few thousand small frames.
+/// The maximum time spent reading without yielding, which is enough for a few thousand small frames.
 const MAX_TIME: Duration = Duration::from_micros(500);
-/// Bytes after which the connection yields: half of the maximum frame size.
+/// The bytes after which the connection yields, which are half of the maximum frame size.
 const MAX_BYTES: usize = MAX_FRAME as usize / 2;
-/// Minimum read size when frames are slow to process, in bytes: a few frames.
+/// The minimum read size when frames are slow to process, in bytes. It holds a few frames.
 const MIN_READ: usize = 128;
 
 /// Limits a connection's consecutive reads so that other tasks on its thread can run.
@@ -31,7 +31,7 @@ const MIN_READ: usize = 128;
 pub(crate) struct PollBudget {
     /// The current run of reads.
     reads: Option<Reads>,
-    /// Maximum bytes per read. `None`: limited only by the buffer.
+    /// The maximum bytes per read. With `None`, only the caller's buffer limits them.
     max_read: Option<usize>,
 }
 
@@ -39,9 +39,9 @@ pub(crate) struct PollBudget {
 #[derive(Debug)]
 struct Reads {
     began: Instant,
-    /// Total bytes read.
+    /// The total bytes read.
     total: usize,
-    /// Start time and size of the last read.
+    /// The start time and size of the last read.
     last: (Instant, usize),
 }
 
@@ -58,13 +58,14 @@ impl PollBudget {
             Some(Reads { began, total, last: (last, bytes) }) => {
                 self.adapt(now - last, bytes);
                 if now - began >= MAX_TIME || total >= MAX_BYTES {
-                    // Not `wake_by_ref`: the runtime would then poll for I/O events only once in 61 wakeups.
+                    // With `wake_by_ref` instead, the runtime would poll for I/O events only once in 61 wakeups.
                     ready!(pin!(yield_now()).poll(cx));
                 }
                 (began, total)
             }
             None => (now, 0),
         };
+
         let before = out.filled().len();
         match self.max_read.filter(|max_read| *max_read < out.remaining()) {
             Some(max_read) => {

@@ -1,4 +1,4 @@
-//! Read-ahead buffer below h2.
+//! The read-ahead buffer below h2.
 //!
 //! h2's first read in a poll has only 8 KiB of space, so a request with a 10 kB body would need a second system call.
 //! This layer reads more and keeps the excess for h2's next read in the same poll.
@@ -13,10 +13,11 @@ use tokio::io::ReadBuf;
 
 use super::Io;
 
-/// Bytes per read. A caller with at least this much space reads directly, since copying would cost more than it saves.
+/// The bytes per read. A caller with at least this much space reads directly, since copying would cost more than it
+/// saves.
 const READ_SIZE: usize = 16 << 10;
 
-/// Bytes read but not yet consumed. Holds no memory while the stream is idle.
+/// The bytes that were read but not yet consumed. It holds no memory while the stream is idle.
 #[derive(Debug, Default)]
 pub(crate) struct ReadAhead(BytesMut);
 
@@ -29,9 +30,9 @@ impl ReadAhead {
         out: &mut ReadBuf<'_>,
     ) -> Poll<Result<()>> {
         if !self.0.is_empty() {
-            let now = self.0.len().min(out.remaining());
-            out.put_slice(&self.0[..now]);
-            self.0.advance(now);
+            let count = self.0.len().min(out.remaining());
+            out.put_slice(&self.0[..count]);
+            self.0.advance(count);
             if self.0.is_empty() {
                 self.0 = BytesMut::new();
             }
@@ -40,6 +41,7 @@ impl ReadAhead {
         if out.remaining() >= READ_SIZE {
             return Pin::new(io).poll_read(cx, out);
         }
+
         let mut space = [MaybeUninit::uninit(); READ_SIZE];
         let mut space = ReadBuf::uninit(&mut space);
         ready!(Pin::new(io).poll_read(cx, &mut space))?;

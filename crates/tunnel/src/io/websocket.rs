@@ -25,17 +25,18 @@ use super::Io;
 use super::fragments::Fragments;
 use crate::handshake::{WS_TCP_PROTOCOL, lists};
 
-/// Maximum size of a sent message or a received frame, in bytes.
+/// The maximum size of a sent message or a received frame, in bytes.
 const MAX_MESSAGE: usize = 1 << 20;
-/// Read buffer size, in bytes: one TLS record. tungstenite zeroes it before each read, and its default is 128 KiB.
+/// The size of the read buffer, in bytes, which is one TLS record. tungstenite zeroes it before each read, and its
+/// default is 128 KiB.
 const READ_BUFFER: usize = 16 << 10;
-/// Write buffer size, in bytes. tungstenite's default of 128 KiB would add queueing delay on a slow link.
+/// The size of the write buffer, in bytes. tungstenite's default of 128 KiB would add queueing delay on a slow link.
 const WRITE_BUFFER: usize = 4 << 10;
-/// Maximum buffered output, in bytes. Only pongs for a peer that pings without reading can reach it.
+/// The maximum buffered output, in bytes. Only pongs for a peer that pings without reading can reach it.
 const MAX_WRITE_BUFFER: usize = 4 * MAX_MESSAGE;
 /// The text message that ends its sender's direction.
 const END: &str = "end";
-/// Well below the idle timeouts of load balancers, which start at 30 s.
+/// The interval between keepalive pings. It is well below the idle timeouts of load balancers, which start at 30 s.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A WebSocket as a byte stream.
@@ -51,18 +52,18 @@ pub struct WebSocketIo<S> {
     received_end: bool,
     /// The peer has ended the connection without a close frame, and expects none.
     is_peer_gone: bool,
-    /// See [`WebSocketIo::keep_alive`].
+    /// The timer for pings, if [`WebSocketIo::keep_alive`] has enabled them.
     pings: Option<Interval>,
     /// A write or flush returned `Pending`. Sending a ping now would replace the writer's waker with the reader's.
     write_pending: bool,
 }
 
-/// The node's end, after its 101.
+/// Wraps the node's end of a WebSocket, after its 101.
 pub async fn server<S: Io>(io: S) -> WebSocketIo<S> {
     wrap(io, Role::Server).await
 }
 
-/// The agent's end, after the node's 101.
+/// Wraps the agent's end of a WebSocket, after the node's 101.
 pub async fn client<S: Io>(io: S) -> WebSocketIo<S> {
     wrap(io, Role::Client).await
 }
@@ -103,7 +104,8 @@ impl<S: Io> WebSocketIo<S> {
         WebSocketIo { pings: Some(pings), ..self }
     }
 
-    /// Sends a ping if one is due. Best effort: the next read or write reports errors, and a full socket is not idle.
+    /// Sends a ping if one is due. A failure is ignored, because the next read or write reports errors, and a full
+    /// socket is not idle.
     fn poll_ping(&mut self, cx: &mut Context<'_>) {
         // After `END` the peer stops reading, and unread pings would look like a stalled stream.
         if self.sent_end {
@@ -134,6 +136,7 @@ impl<S: Io> WebSocketIo<S> {
         Pin::new(self.messages.get_mut()).poll_shutdown(cx)
     }
 
+    /// Returns whether an end of file without a close frame is a clean end, as it is from a client of Piko in Go.
     fn may_end_without_close(&self) -> bool {
         self.role == Role::Server && !self.half_close && self.messages.get_ref().is_between_messages()
     }
@@ -205,12 +208,13 @@ impl<S: Io> AsyncWrite for WebSocketIo<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.received_end || !self.half_close {
+        if self.received_end {
             self.sent_end = true;
-            return match self.received_end {
-                true => self.poll_close(cx),
-                false => Pin::new(&mut self.messages).poll_close(cx).map_err(to_io),
-            };
+            return self.poll_close(cx);
+        }
+        if !self.half_close {
+            self.sent_end = true;
+            return Pin::new(&mut self.messages).poll_close(cx).map_err(to_io);
         }
         if !self.sent_end {
             ready!(self.poll_ready(cx))?;

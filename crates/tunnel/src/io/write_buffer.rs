@@ -1,4 +1,4 @@
-//! Write buffer below h2: everything written during one poll of the connection (a turn) goes out in a single write.
+//! The write buffer below h2. Everything written during one poll of the connection (a turn) goes out in a single write.
 //!
 //! ```text
 //!  h2 ── HEADERS ──┐
@@ -33,12 +33,12 @@ use super::poll_budget::PollBudget;
 use super::read_ahead::ReadAhead;
 use crate::limits::{MAX_OVERFLOW, SMALL_FRAME};
 
-/// Maximum bytes to batch. A full DATA frame of a large body exceeds this, as copying it would cost more than the write
-/// that it saves.
+/// The maximum bytes to batch. A full DATA frame of a large body exceeds this, as copying it would cost more than the
+/// write that it saves.
 const MAX_BUFFERED: usize = 16 << 10;
-/// The same for a client, whose frames have only 16 KiB. Three are copied, and go out with a fourth.
+/// The maximum bytes to batch for a client, whose frames have only 16 KiB. Three are copied, and go out with a fourth.
 const MAX_BUFFERED_FOR_CLIENT: usize = 56 << 10;
-/// Slices per vectored write: the buffered bytes, plus a frame's header and payload.
+/// The slices per vectored write, which hold the buffered bytes and a frame's header and payload.
 const SLICES: usize = 4;
 
 /// A byte stream that batches the writes made within a [`BufferedIo::turn`]. Clones share the stream.
@@ -51,7 +51,7 @@ struct State<I> {
     io: I,
     ahead: ReadAhead,
     budget: PollBudget,
-    /// Bytes accepted but not yet written.
+    /// The bytes accepted but not yet written.
     out: Batch,
     max_buffered: usize,
     phase: Phase,
@@ -66,7 +66,7 @@ struct State<I> {
 /// h2's progress within a turn. It reads first, then writes what the streams have queued.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// Not in a turn: writes pass through.
+    /// No turn is running, so writes pass through.
     Outside,
     /// h2 has not finished reading. A pending write would stop it from reading.
     Reading,
@@ -99,19 +99,20 @@ impl<I: Io> BufferedIo<I> {
         BufferedIo { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Like [`BufferedIo::new`], but also batches the full DATA frames of a peer with the default frame size.
+    /// Wraps `io` like [`BufferedIo::new`], but also batches the full DATA frames of a peer with the default frame
+    /// size.
     pub fn for_client(io: I) -> Self {
         let buffered = BufferedIo::new(io);
         buffered.state.lock().max_buffered = MAX_BUFFERED_FOR_CLIENT;
         buffered
     }
 
-    /// Calls `inspect` with the underlying stream. It must not read or write.
+    /// Calls `inspect` with the underlying stream, which it must not read or write.
     pub fn with_io<T>(&self, inspect: impl FnOnce(&mut I) -> T) -> T {
         inspect(&mut self.state.lock().io)
     }
 
-    /// Whether the last turn wrote all that h2 had to send.
+    /// Returns whether the last turn wrote all that h2 had to send.
     pub(crate) fn is_flushed(&self) -> bool {
         self.state.lock().is_flushed()
     }
@@ -148,6 +149,7 @@ impl<I: Io> State<I> {
         !self.is_blocked && self.out.is_empty() && self.failed.is_none()
     }
 
+    /// Defers a write error until a read returns no data.
     fn fail(&mut self, error: Error, cx: &Context<'_>) {
         self.failed = Some(error);
         self.out = Batch::default();
@@ -155,11 +157,12 @@ impl<I: Io> State<I> {
         cx.waker().wake_by_ref();
     }
 
+    /// Writes and flushes the contents of `out`.
     fn poll_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         if self.failed.is_some() {
             return Poll::Ready(Ok(()));
         }
-        // Terminates because `wrote` fails on a zero-length write.
+        // The loop terminates, because `wrote` fails on a zero-length write.
         while !self.out.is_empty() {
             let Poll::Ready(written) = Pin::new(&mut self.io).poll_write(cx, self.out.bytes())? else {
                 self.out.shrink();
@@ -185,6 +188,7 @@ impl<I: Io> State<I> {
         written
     }
 
+    /// Adds `data`, whose total length is `len`, to `out` if it fits, and otherwise writes it at once.
     fn poll_batch(&mut self, cx: &mut Context<'_>, data: &[IoSlice<'_>], len: usize) -> Poll<Result<usize>> {
         if self.failed.is_some() {
             return Poll::Ready(Ok(len));
@@ -274,7 +278,7 @@ impl<I: Io> AsyncWrite for BufferedIo<I> {
         self.state.lock().poll_write(cx, data)
     }
 
-    /// Always true, so that h2 passes a frame's header and payload in one call.
+    /// Returns true, so that h2 passes a frame's header and payload in one call.
     fn is_write_vectored(&self) -> bool {
         true
     }

@@ -23,30 +23,31 @@ const MAX_ROUND_TRIPS: u8 = 3;
 /// The wall clock gains this much on the monotonic one only if the machine has slept, or its clock was set.
 const SLEEP: Duration = Duration::from_secs(2);
 
-/// The sender's side: when the next request needs a timestamp.
+/// The sender's state, which is the time from which the next request needs a timestamp.
 #[derive(Debug, Default)]
 pub(crate) struct Timestamps(AtomicU64);
 
 impl Timestamps {
-    /// `now` is in milliseconds since the session began.
+    /// Adds a timestamp to a request, unless a recent one had one. `now` is in milliseconds since the session began.
     pub(crate) fn write(&self, headers: &mut HeaderMap, now: u64) {
         if now >= self.0.load(Relaxed) {
             self.0.store(now + RESOLUTION, Relaxed);
             let mut value = HeaderValue::from(now);
-            // Keeps it out of the HPACK table.
+            // A sensitive value stays out of the HPACK table.
             value.set_sensitive(true);
             headers.insert(SENT, value);
         }
     }
 }
 
-/// The receiver's side.
+/// The receiver's state, which finds the delayed requests and holds them.
 pub(crate) struct Backlog<T> {
     /// The start of the sender's session on this end's clock, plus the shortest delay of any request.
     origin: Instant,
     /// When the last request with a timestamp would have arrived without delay. Nodes up to 0.5.0 send none.
     due_at: Option<Instant>,
-    /// Both clocks at the last request. After a sleep, they stay until a request is released.
+    /// The monotonic and the wall clock at the last request. After a sleep, they are not updated until a request is
+    /// released.
     clocks: (Instant, SystemTime),
     held: VecDeque<Held<T>>,
 }
@@ -72,24 +73,18 @@ impl<T> Backlog<T> {
         now: Instant,
         observe: impl FnOnce() -> Option<SentPing>,
     ) -> bool {
-        // Few requests have one, and comparing some names costs less than hashing one.
-        if headers.keys().any(|name| name == SENT)
-            && let Some(sent) = headers
-                .remove(SENT)
-                .and_then(|millis| millis.to_str().ok()?.parse().ok())
-                .map(Duration::from_millis)
-            && let Some(origin) = now.checked_sub(sent)
-        {
-            self.origin = self.origin.min(origin);
-            self.due_at = Some(self.origin + sent);
-        }
+        self.take_timestamp(headers, now);
+
         // Any other stream is a query of the node, which has no timestamp.
         let is_request = || headers.contains_key(LISTENER);
+
         let wall_clock = SystemTime::now();
+        // After the machine has slept, any request may have waited in the socket's buffer.
         if wall_clock >= self.clocks.1 + (now - self.clocks.0 + SLEEP) {
             return is_request();
         }
         self.clocks = (now, wall_clock);
+
         match self.due_at {
             _ if line.is_suspended() => is_request(),
             // A request of a known backlog waits with it, however short its own delay.
@@ -105,6 +100,22 @@ impl<T> Backlog<T> {
                 is_delayed
             }
             None => observe().is_some_and(|ping| ping.is_stale),
+        }
+    }
+
+    /// Removes a request's timestamp, if it has one, and derives from it when the request was due.
+    fn take_timestamp(&mut self, headers: &mut HeaderMap, now: Instant) {
+        // Few requests have one, and comparing some names costs less than hashing one.
+        if !headers.keys().any(|name| name == SENT) {
+            return;
+        }
+        let Some(millis) = headers.remove(SENT).and_then(|millis| millis.to_str().ok()?.parse().ok()) else {
+            return;
+        };
+        let sent = Duration::from_millis(millis);
+        if let Some(origin) = now.checked_sub(sent) {
+            self.origin = self.origin.min(origin);
+            self.due_at = Some(self.origin + sent);
         }
     }
 
@@ -125,7 +136,7 @@ impl<T> Backlog<T> {
         }
     }
 
-    /// The oldest request, if its reset would have arrived by now.
+    /// Removes and returns the oldest request, if its reset would have arrived by now.
     pub(crate) fn release(&mut self) -> Option<T> {
         let held = self.held.pop_front_if(|held| held.round_trips >= MAX_ROUND_TRIPS)?;
         self.clocks = (Instant::now(), SystemTime::now());
@@ -137,7 +148,7 @@ impl<T> Backlog<T> {
     }
 }
 
-/// What a round trip counts for, given the bytes that arrived during it. On an idle line, one is enough.
+/// Returns how many round trips one counts for, given the bytes that arrived during it. On an idle line, one is enough.
 fn round_trips_credited(received: u64) -> u8 {
     if received < SMALL_FRAME as u64 { MAX_ROUND_TRIPS } else { 1 }
 }

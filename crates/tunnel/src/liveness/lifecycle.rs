@@ -22,36 +22,39 @@ use crate::Settings;
 /// How long a request waits on a silent tunnel before a PING is sent. Healthy services can be this slow too, but the
 /// check costs only two small frames.
 pub const PING_AFTER: Duration = Duration::from_secs(1);
-/// How long that PING may take before the link is suspect. Longer than any round trip on Earth, including satellite links.
+/// How long the PING for a waiting request may take before the link is suspect. That is longer than any round trip on
+/// Earth, including satellite links.
 const SUSPECT_AFTER: Duration = Duration::from_secs(1);
 /// A gap of this length in the received data is a silence. After a shorter one, the node has not retried any request.
 pub const SILENCE: Duration = Duration::from_secs(1);
 /// With open streams, the agent of a resumable tunnel pings this many times per interval. A NAT may reset only the
 /// node's side, and the agent has to notice while the node still waits.
 pub const PINGS_WITH_STREAMS: u32 = 4;
-/// How long a node waits after a reset or an end of file, beyond the time between those PINGs: 10 s in all by default.
-/// It covers a PING timeout and a handshake, or a load balancer's restart. A killed agent's streams hang this long.
+/// How long a node waits after a reset or an end of file, beyond the time between the PINGs of [`PINGS_WITH_STREAMS`].
+/// By default the two add up to 10 s. It covers a PING timeout and a handshake, or a load balancer's restart. A killed
+/// agent's streams hang this long.
 pub const RESUME_TIMEOUT: Duration = Duration::from_millis(7_500);
-/// How long a node waits instead if the tunnel has nothing to finish.
+/// How long a node waits for a resumption if the tunnel has nothing to finish.
 pub const IDLE_RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node keeps the socket of a suspended connection that can be resumed. A load balancer counts it against the
 /// agent's connection limit. A node that was frozen reads its sockets first.
 pub const RELEASE_AFTER: Duration = Duration::from_secs(1);
-/// Consecutive resumptions without progress at which the session closes.
+/// The number of consecutive resumptions without progress at which the session closes.
 const MAX_STALLED_RESUMPTIONS: u8 = 3;
 /// An agent resumes a tunnel and reports it as suspended at the same time. The report may arrive this much later.
 const STALE_REPORT: Duration = Duration::from_secs(2);
-/// Interval between heartbeats on a suspended connection, which keep a load balancer from closing it as idle.
+/// The interval between heartbeats on a suspended connection, which keep a load balancer from closing it as idle.
 const SUSPENDED_HEARTBEAT: Duration = Duration::from_secs(20);
-/// Received bytes only postpone a probe's deadline: after a sleep, they may be old ones from the socket's buffer.
+/// The time for which received bytes postpone a probe's deadline. They do not satisfy the probe, because after a sleep
+/// they may be old ones from the socket's buffer.
 const PROBE_EXTENSION: Duration = Duration::from_secs(1);
 /// The size of a PING frame, in bytes.
 const PING_BYTES: u64 = 17;
 /// The end whose turn it is pings this fraction of the interval early, so that its PING arrives in time.
 const LEAD: u32 = 32;
-/// Round trips that an acknowledgment may take. A full queue drops packets, and a retransmission waits up to three.
+/// The round trips that an acknowledgment may take. A full queue drops packets, and a retransmission waits up to three.
 const RTT_ALLOWANCE: u32 = 5;
-/// The most by which long round trips extend the wait for an acknowledgment.
+/// The longest wait for an acknowledgment that [`RTT_ALLOWANCE`] can cause.
 const MAX_RTT_ALLOWANCE: Duration = Duration::from_secs(30);
 
 /// What the users of a connection report.
@@ -94,12 +97,13 @@ pub(crate) struct Counters {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SentPing {
     pub(crate) at: Instant,
-    /// Bytes received until then.
+    /// The bytes received before it was sent.
     pub(crate) received: u64,
     /// It was outstanding in an outage, so its acknowledgment may precede the rest of the backlog.
     pub(crate) is_stale: bool,
 }
 
+/// The state machine of one connection.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
     link: Link,
@@ -107,23 +111,27 @@ pub(crate) struct Lifecycle {
     interval: Duration,
     session_timeout: Duration,
     timeout: PingTimeout,
+    /// The outstanding PING. h2 allows only one at a time.
     pending: Option<SentPing>,
     /// When the next PING is due, or on a suspended link the next heartbeat.
     next_ping: Instant,
+    /// The deadline of an [`Event::Probe`] that has not been acknowledged.
     probe: Option<Instant>,
     received: u64,
     received_at: Instant,
+    /// The value of `received` at the last acknowledgment.
     received_at_pong: u64,
-    /// The last two round trips, in milliseconds. One long one may have been an outage.
+    /// The last two round trips, in milliseconds. The shorter one counts, since a single long one may have been an
+    /// outage.
     rtts: [u16; 2],
     requests: u64,
-    /// Since when at least one request has been waiting.
+    /// The time since which at least one request has been waiting.
     waiting_since: Option<Instant>,
     /// [`PING_AFTER`] doubles with each PING for the same requests, since a service may hold those for minutes.
     doublings: u8,
     stalled_resumptions: u8,
     pub(super) resumed_at: Option<Instant>,
-    /// See [`Event::InstanceStarted`]. Cleared when the agent has responded since.
+    /// The time of the last [`Event::InstanceStarted`], until the agent acknowledges a later PING.
     restarted_at: Option<Instant>,
     pub(super) min_rtt: Option<Duration>,
     /// When the last acknowledged PING was sent.
@@ -171,12 +179,12 @@ impl Lifecycle {
         self.pending
     }
 
-    /// How long a node waits for a lost connection to be resumed.
+    /// Returns how long a node waits for a lost connection to be resumed.
     pub(crate) fn resume_timeout(&self) -> Duration {
         self.session_timeout.min(self.interval / PINGS_WITH_STREAMS + RESUME_TIMEOUT)
     }
 
-    /// The silence after which the session closes.
+    /// Returns the silence after which the session closes.
     pub(crate) fn max_silence(&self) -> Duration {
         self.timeout.timeout() + self.session_timeout
     }
@@ -222,12 +230,14 @@ impl Lifecycle {
         }
     }
 
+    /// Enters a state that needs a new connection, or closes the link if the agent has restarted and so will bring
+    /// none.
     fn go_down(&mut self, link: Link) {
         self.probe = None;
         self.link = if self.restarted_at.is_some() { Link::Closed(CloseReason::Restarted) } else { link };
     }
 
-    /// Takes the totals before and after each poll of the connection.
+    /// Updates the state with the connection's totals. Call it before and after each poll of the connection.
     pub(crate) fn observe(&mut self, counters: Counters, now: Instant) {
         self.timeout.observe(counters.received + counters.drained, now);
         if std::mem::replace(&mut self.requests, counters.requests) != counters.requests {
@@ -254,6 +264,7 @@ impl Lifecycle {
             }
         }
         self.probe = self.probe.map(|_| now + PROBE_EXTENSION);
+        // If only the peer's PING has arrived since the last acknowledgment, it is this end's turn next.
         if self.received == self.received_at_pong + PING_BYTES && self.next_ping > now {
             self.next_ping = now + self.interval - self.interval / LEAD;
         }
@@ -264,7 +275,7 @@ impl Lifecycle {
         }
     }
 
-    /// Records the acknowledgment of the outstanding PING, and returns that.
+    /// Records the acknowledgment of the outstanding PING, and returns that PING.
     pub(crate) fn handle_pong(&mut self, now: Instant) -> Option<SentPing> {
         let ping = self.pending.take()?;
         self.rtts = [self.rtts[1], u16::try_from((now - ping.at).as_millis()).unwrap_or(u16::MAX)];
@@ -300,7 +311,7 @@ impl Lifecycle {
         }
     }
 
-    /// Whether a PING could be sent now. Without a connection, it would only become stale.
+    /// Returns whether a PING could be sent now. Without a connection, it would only become stale.
     pub(crate) fn can_ping(&self) -> bool {
         self.pending.is_none() && !matches!(self.link, Link::Disconnected { .. } | Link::Closed(_))
     }
@@ -312,7 +323,7 @@ impl Lifecycle {
         self.pending = Some(SentPing { at: now, received: self.received, is_stale: false });
     }
 
-    /// Whether the driver must send a heartbeat.
+    /// Returns whether the driver must send a heartbeat, and if so schedules the next.
     pub(crate) fn poll_heartbeat(&mut self, now: Instant) -> bool {
         let is_due = matches!(self.link, Link::Suspended { .. }) && now >= self.next_ping;
         if is_due {
@@ -321,7 +332,7 @@ impl Lifecycle {
         is_due
     }
 
-    /// The next deadline. While [`Lifecycle::can_ping`], it is that of the next PING.
+    /// Returns the next deadline. While [`Lifecycle::can_ping`] is true, it is that of the next PING.
     pub(crate) fn poll_timeout(&self) -> Instant {
         let next = match (self.failure_deadline(), self.link) {
             (Some(failure), Link::Suspended { .. }) => failure.min(self.next_ping),
@@ -330,7 +341,7 @@ impl Lifecycle {
         self.request_deadline().map_or(next, |deadline| deadline.min(next))
     }
 
-    /// When the link is suspended or closed, unless something happens.
+    /// Returns when the link will be suspended or closed, unless something happens.
     fn failure_deadline(&self) -> Option<Instant> {
         let (sent, timeout) = match self.link {
             Link::Healthy | Link::Suspect => {
@@ -351,7 +362,7 @@ impl Lifecycle {
         Some(self.probe.map_or(deadline, |probe| probe.min(deadline)))
     }
 
-    /// When a waiting request causes a PING, or with one outstanding, makes the link suspect.
+    /// Returns when a waiting request causes a PING or, if one is outstanding, makes the link suspect.
     fn request_deadline(&self) -> Option<Instant> {
         if self.link != Link::Healthy {
             return None;

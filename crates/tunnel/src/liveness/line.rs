@@ -13,24 +13,27 @@ use super::lifecycle::{Event, Lifecycle};
 use super::state::{CloseReason, Link, Role};
 use crate::{SessionError, Settings};
 
+/// The bit of [`Line::summary`] for a link that is [`Link::Suspect`].
 const SUSPECT: u8 = 1;
+/// The bit for a link of which [`Link::is_suspended`] is true.
 const SUSPENDED: u8 = 2;
-/// Closed, or beyond [`Role::Leaving`].
+/// The bit for a connection that is closed, or beyond [`Role::Leaving`].
 const ENDING: u8 = 4;
 
 /// The state of one connection, and how long its queues are.
 #[derive(Debug)]
 pub struct Line {
     lifecycle: Mutex<Lifecycle>,
-    /// What each request reads of it, without the lock.
+    /// The bits of the state that each request reads, so that it needs no lock.
     summary: AtomicU8,
-    /// See [`Line::mark_undelivered`].
+    /// The time of the last [`Line::mark_undelivered`].
     undelivered: Mutex<Option<Instant>>,
     changed: Notify,
+    /// Wakes the task that polls the connection, which acts on events.
     driver: AtomicWaker,
 }
 
-/// Yields the changes of a [`Line`] to one task.
+/// A cursor that yields the changes of a [`Line`] to one task.
 pub struct Changes<'a> {
     line: &'a Line,
     is_suspended: bool,
@@ -41,7 +44,7 @@ pub struct Changes<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
-    /// See [`Link::is_suspended`].
+    /// The link is suspended, in the sense of [`Link::is_suspended`].
     Suspended,
     /// The link is up again.
     Recovered,
@@ -60,48 +63,48 @@ impl Line {
         }
     }
 
-    /// The current link.
+    /// Returns whether the connection works.
     pub fn link(&self) -> Link {
         self.lifecycle.lock().link()
     }
 
-    /// The current role.
+    /// Returns what the connection is used for.
     pub fn role(&self) -> Role {
         self.lifecycle.lock().role()
     }
 
-    /// Whether link and role allow new streams.
+    /// Returns whether the link and the role allow new streams.
     pub fn accepts(&self) -> bool {
         self.summary.load(SeqCst) <= SUSPECT
     }
 
-    /// Whether the link is [`Link::Suspect`], or has gone on to be suspended.
+    /// Returns whether the link is [`Link::Suspect`], or has gone on to be suspended.
     pub fn is_suspect(&self) -> bool {
         self.summary.load(SeqCst) & (SUSPECT | SUSPENDED) != 0
     }
 
-    /// See [`Link::is_suspended`].
+    /// Returns [`Link::is_suspended`] for the current link, without taking a lock.
     pub fn is_suspended(&self) -> bool {
         self.summary.load(SeqCst) & SUSPENDED != 0
     }
 
-    /// Whether the connection has ended, so that only resuming can end the suspension.
+    /// Returns whether the connection has ended, so that only resuming can end the suspension.
     pub fn is_disconnected(&self) -> bool {
         matches!(self.link(), Link::Disconnected { .. })
     }
 
-    /// Whether the session has outlived a connection.
+    /// Returns whether the session has outlived a connection.
     pub fn has_resumed(&self) -> bool {
         self.lifecycle.lock().resumed_at.is_some()
     }
 
-    /// Whether it was resumed, and no later PING has been acknowledged.
+    /// Returns whether the session was resumed, and no later PING has been acknowledged.
     pub fn has_unproven_resumption(&self) -> bool {
         let lifecycle = self.lifecycle.lock();
         lifecycle.resumed_at > lifecycle.acknowledged
     }
 
-    /// Whether nothing has arrived for a second, so that the connection may have failed unnoticed.
+    /// Returns whether nothing has arrived for a second, so that the connection may have failed unnoticed.
     pub fn is_silent(&self) -> bool {
         self.lifecycle.lock().is_silent(Instant::now())
     }
@@ -122,7 +125,8 @@ impl Line {
         self.send(Event::Close(reason));
     }
 
-    /// Why the session has ended with `error`, for logs and events. That error cannot name a decision of this end.
+    /// Returns why the session has ended with `error`, for logs and events. If this end has closed it, the error alone
+    /// does not show why.
     pub fn reason(&self, error: &SessionError) -> String {
         match (self.link(), error) {
             (Link::Closed(reason), SessionError::Closed) if reason != CloseReason::Ended => {
@@ -132,29 +136,29 @@ impl Line {
         }
     }
 
-    /// The shortest round trip so far, which had the least queueing.
+    /// Returns the shortest round trip so far, which had the least queueing.
     pub fn min_rtt(&self) -> Duration {
         self.lifecycle.lock().min_rtt.unwrap_or_default()
     }
 
-    /// When the session began, was resumed, or last received data after a silence. During one, it is now: the driver may
-    /// not have reported the data that the caller has.
+    /// Returns when the session began, was resumed, or last received data after a silence. During a silence it returns
+    /// the current time, because the driver may not have reported the data that the caller has.
     pub fn silence_end(&self) -> Instant {
         let lifecycle = self.lifecycle.lock();
         let now = Instant::now();
         if lifecycle.is_silent(now) { now } else { lifecycle.silence_end }
     }
 
-    /// Records that a stream has ended whose last bytes no response confirms. The next PING does.
+    /// Records that a stream has ended whose last bytes no response confirms. The next PING confirms them.
     pub fn mark_undelivered(&self) {
         *self.undelivered.lock() = Some(Instant::now());
     }
 
-    /// Whether the bytes of such a stream may still be on their way.
+    /// Returns whether the last bytes of a stream that was marked as undelivered may still be on their way.
     pub fn has_undelivered(&self) -> bool {
-        self.undelivered
-            .lock()
-            .is_some_and(|at| self.lifecycle.lock().acknowledged.is_none_or(|sent| sent <= at))
+        let undelivered = self.undelivered.lock();
+        let Some(marked_at) = *undelivered else { return false };
+        self.lifecycle.lock().acknowledged.is_none_or(|sent| sent <= marked_at)
     }
 
     /// Waits until the peer has read all that was written so far, or the connection has ended. Returns by how much that
@@ -172,20 +176,21 @@ impl Line {
         start.elapsed().saturating_sub(self.min_rtt())
     }
 
-    /// Waits until [`Line::is_suspended`] has this value. Cancel safe.
+    /// Waits until [`Line::is_suspended`] has this value. It is cancel safe.
     pub fn until_suspended(&self, suspended: bool) -> impl Future<Output = ()> {
         self.until(move |line| line.is_suspended() == suspended)
     }
 
-    /// Waits until the connection has reached or passed this role. Cancel safe.
+    /// Waits until the connection has reached or passed this role. It is cancel safe.
     pub fn until_role(&self, role: Role) -> impl Future<Output = ()> {
         self.until(move |line| line.role() >= role)
     }
 
-    /// Waits for a condition, which is checked after each change of the state, PING and [`Line::notify`]. Cancel safe.
+    /// Waits for a condition, which is checked after each change of the state, acknowledged PING and [`Line::notify`].
+    /// It is cancel safe.
     pub async fn until(&self, condition: impl Fn(&Line) -> bool) {
         loop {
-            // Created before the check, so that a change in between is not missed.
+            // The future is created before the check, so that a change in between is not missed.
             let changed = self.changed.notified();
             if condition(self) {
                 return;
@@ -199,7 +204,7 @@ impl Line {
         self.changed.notify_waiters();
     }
 
-    /// The changes since the start of the session. A suspension that is over by the next call is left out.
+    /// Returns the changes since the start of the session. A suspension that is over by the next call is left out.
     pub fn changes(&self) -> Changes<'_> {
         Changes { line: self, is_suspended: false, role: Role::Registering }
     }
@@ -216,12 +221,7 @@ impl Line {
         let link = lifecycle.link();
         let role = lifecycle.role();
         if (link, role) != before {
-            let bit = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
-            let ending = bit(ENDING, link.is_closed() || role > Role::Leaving);
-            self.summary.store(
-                bit(SUSPECT, link == Link::Suspect) | bit(SUSPENDED, link.is_suspended()) | ending,
-                SeqCst,
-            );
+            self.summary.store(summarize(link, role), SeqCst);
             drop(lifecycle);
             self.notify();
         }
@@ -229,8 +229,23 @@ impl Line {
     }
 }
 
+/// Returns the value of [`Line::summary`] for a state.
+fn summarize(link: Link, role: Role) -> u8 {
+    let mut summary = 0;
+    if link == Link::Suspect {
+        summary |= SUSPECT;
+    }
+    if link.is_suspended() {
+        summary |= SUSPENDED;
+    }
+    if link.is_closed() || role > Role::Leaving {
+        summary |= ENDING;
+    }
+    summary
+}
+
 impl Changes<'_> {
-    /// Waits for the next change. Cancel safe.
+    /// Waits for the next change. It is cancel safe.
     pub async fn next(&mut self) -> Change {
         loop {
             let changed = self.line.changed.notified();
@@ -247,8 +262,10 @@ impl Changes<'_> {
             return Some(Change::Role(self.role));
         }
         let link = self.line.link();
-        let has_changed = !link.is_closed()
-            && std::mem::replace(&mut self.is_suspended, link.is_suspended()) != link.is_suspended();
-        has_changed.then_some(if link.is_suspended() { Change::Suspended } else { Change::Recovered })
+        if link.is_closed() || link.is_suspended() == self.is_suspended {
+            return None;
+        }
+        self.is_suspended = link.is_suspended();
+        Some(if self.is_suspended { Change::Suspended } else { Change::Recovered })
     }
 }

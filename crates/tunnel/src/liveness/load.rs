@@ -7,20 +7,21 @@ use super::backlog::Timestamps;
 use super::lifecycle::Counters;
 use super::rtt::RoundTrip;
 
-/// Shared by a tunnel's openers, its byte stream and its maintenance.
+/// The counters that a tunnel's openers, its byte stream and its maintenance share.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
     waiting: AtomicUsize,
     requests: AtomicU64,
     /// Whether the underlying connection is blocking writes.
     is_full: AtomicBool,
+    /// How often a full connection has become writable again.
     drained: AtomicU64,
     pub(crate) round_trip: RoundTrip,
-    /// Set if the peer reads them.
+    /// The state for adding timestamps to requests. It is set only if the peer reads them.
     pub(crate) timestamps: OnceLock<Timestamps>,
 }
 
-/// Guard that counts a request as waiting for its response head until dropped.
+/// A guard that counts a request as waiting for its response head until it is dropped.
 pub struct Waiting(Arc<Load>);
 
 impl Load {
@@ -30,9 +31,14 @@ impl Load {
         Waiting(self.clone())
     }
 
-    /// The requests that wait now, and all so far.
-    pub(crate) fn requests(&self) -> (usize, u64) {
-        (self.waiting.load(Relaxed), self.requests.load(Relaxed))
+    /// Returns the number of requests that wait for their response head.
+    pub(crate) fn waiting(&self) -> usize {
+        self.waiting.load(Relaxed)
+    }
+
+    /// Returns the number of requests so far.
+    pub(crate) fn requests(&self) -> u64 {
+        self.requests.load(Relaxed)
     }
 
     /// Records whether the last write returned `Pending`.
@@ -44,8 +50,8 @@ impl Load {
     }
 
     pub(crate) fn counters(&self, received: u64) -> Counters {
-        let (waiting, requests) = self.requests();
-        Counters { received, drained: self.drained.load(Relaxed), requests, is_waiting: waiting > 0 }
+        let is_waiting = self.waiting() > 0;
+        Counters { received, requests: self.requests(), drained: self.drained.load(Relaxed), is_waiting }
     }
 }
 

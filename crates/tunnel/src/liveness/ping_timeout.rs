@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Multiple of `ping_timeout` that an acknowledgment may take while data moves. By default that is one minute, enough
-/// for 4 MiB at 70 KiB/s; Linux buffers no more than that per connection.
+/// The multiple of `ping_timeout` that an acknowledgment may take while data moves. By default that is one minute,
+/// enough for 4 MiB at 70 KiB/s; Linux buffers no more than that per connection.
 const MAX_TIMEOUT_FACTOR: u32 = 12;
 
 /// Tracks the last activity on a tunnel to compute the PING deadline.
@@ -26,12 +26,12 @@ impl PingTimeout {
         PingTimeout { since: now, activity: 0, timeout }
     }
 
-    /// The configured `ping_timeout`.
+    /// Returns the configured `ping_timeout`.
     pub fn timeout(&self) -> Duration {
         self.timeout
     }
 
-    /// When the last activity was observed.
+    /// Returns when the last activity was observed.
     pub(crate) fn last_activity(&self) -> Instant {
         self.since
     }

@@ -1,4 +1,4 @@
-//! Round-trip time of a tunnel, taken from the PINGs sent for liveness and window sizing. Under load it includes
+//! The round-trip time of a tunnel, taken from the PINGs sent for liveness and window sizing. Under load it includes
 //! queueing delay.
 
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// The latest round-trip time of a tunnel. Clones share the value and may outlive the tunnel.
 #[derive(Debug, Clone, Default)]
 pub struct RoundTrip {
-    /// Microseconds, or 0 before the first measurement.
+    /// The time in microseconds, or 0 before the first measurement.
     micros: Arc<AtomicU64>,
 }
 

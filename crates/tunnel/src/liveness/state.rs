@@ -12,7 +12,7 @@ pub enum Link {
     Suspect,
     /// A PING has timed out.
     Suspended {
-        /// When it did.
+        /// When the PING timed out.
         since: Instant,
     },
     /// The connection has ended.
@@ -30,22 +30,22 @@ pub enum Link {
 }
 
 impl Link {
-    /// Whether open streams are kept, while new ones go elsewhere.
+    /// Returns whether open streams are kept, while new ones go elsewhere.
     pub fn is_suspended(self) -> bool {
         self.is_down() || matches!(self, Link::Unproven { .. })
     }
 
-    /// Whether it needs a new connection, unless a silent one recovers first.
+    /// Returns whether the session needs a new connection, unless a silent one recovers first.
     pub fn is_down(self) -> bool {
         matches!(self, Link::Suspended { .. } | Link::Disconnected { .. })
     }
 
-    /// Whether it is neither suspended nor closed.
+    /// Returns whether the link is neither suspended nor closed.
     pub fn is_up(self) -> bool {
         matches!(self, Link::Healthy | Link::Suspect)
     }
 
-    /// Whether the session has ended.
+    /// Returns whether the session has ended.
     pub fn is_closed(self) -> bool {
         matches!(self, Link::Closed(_))
     }

@@ -16,13 +16,13 @@ use crate::handshake::BUNDLE;
 use crate::io::{BoxIo, rewind};
 use crate::limits::HANDSHAKE_TIMEOUT;
 
-/// In a request: the agent can resume this tunnel or lane. The value is `1`.
+/// The request header which shows that the agent can resume this tunnel or lane. The value is `1`.
 pub const RESUMABLE: HeaderName = HeaderName::from_static("x-piko-resumable");
-/// In a request: a [`ResumeRequest`].
+/// The request header with a [`ResumeRequest`].
 pub const RESUME: HeaderName = HeaderName::from_static("x-piko-resume");
-/// In a request: a name that the agent keeps across restarts.
+/// The request header with a name that the agent keeps across restarts.
 pub const INSTANCE: HeaderName = HeaderName::from_static("x-piko-instance");
-/// In a request: this is the first tunnel of the agent's process.
+/// The request header that marks the first tunnel of the agent's process.
 pub const STARTED: HeaderName = HeaderName::from_static("x-piko-started");
 /// The owner's error code for a tunnel that it does not have, or that is somebody else's.
 pub const UNKNOWN_TUNNEL: &str = "unknown_tunnel";
@@ -33,18 +33,19 @@ pub const UNKNOWN_OWNER: &str = "unknown_owner";
 /// The first byte of a greeting. HTTP/2's preface starts with `P`.
 const GREETING: u8 = 0;
 
-/// Names one connection of a tunnel. It has no `Debug`, which keeps it out of logs.
+/// The name of one connection of a tunnel, with which its agent can resume it. It has no `Debug`, which keeps it out of
+/// logs.
 #[derive(Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Ticket {
     /// The ID of the node that has the tunnel.
     pub owner: String,
-    /// Known only to the two ends, and to the nodes that relay.
+    /// A secret that only the two ends know, and the nodes that relay.
     pub secret: [u8; 16],
 }
 
 impl Ticket {
-    /// A ticket with a new secret.
+    /// Creates a ticket with a new secret.
     pub fn random(owner: &NodeId) -> Ticket {
         Ticket { owner: owner.to_string(), secret: rand::random() }
     }
@@ -53,21 +54,21 @@ impl Ticket {
 /// An agent's request to continue a tunnel on this connection.
 #[non_exhaustive]
 pub struct ResumeRequest {
-    /// From the first connection's greeting.
+    /// The ticket from the first connection's greeting.
     pub ticket: Ticket,
-    /// Increases with each resumption. Concurrent attempts share a number, so that only one wins.
+    /// A number that increases with each resumption. Concurrent attempts share a number, so that only one wins.
     pub attempt: u64,
     /// The bytes that the agent has received.
     pub received: u64,
 }
 
 impl ResumeRequest {
-    /// See the fields.
+    /// Creates a request for `ticket` by an agent that has received `received` bytes.
     pub fn new(ticket: Ticket, attempt: u64, received: u64) -> ResumeRequest {
         ResumeRequest { ticket, attempt, received }
     }
 
-    /// The request headers.
+    /// Encodes the request as headers.
     pub fn headers(&self) -> HeaderMap {
         let ResumeRequest { ticket: Ticket { owner, secret }, attempt, received } = self;
         let value = format!("{:032x} {attempt} {received} {owner}", u128::from_be_bytes(*secret));
@@ -80,7 +81,7 @@ impl ResumeRequest {
         headers
     }
 
-    /// Returns `None` if the header is missing or malformed.
+    /// Decodes a request. Returns `None` if the header is missing or malformed.
     pub fn read(headers: &HeaderMap) -> Option<ResumeRequest> {
         let mut fields = std::str::from_utf8(headers.get(RESUME)?.as_bytes()).ok()?.splitn(4, ' ');
         let secret = u128::from_str_radix(fields.next()?, 16).ok()?.to_be_bytes();
@@ -95,24 +96,25 @@ impl ResumeRequest {
 #[serde(tag = "type", rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Greeting {
-    /// On the first connection.
+    /// This is the first connection, and the ticket can resume it.
     Ticket(Ticket),
-    /// On a connection that carries nothing: see [`PARK`](crate::handshake::PARK).
+    /// The connection carries nothing, because the node has [parked](crate::handshake::PARK) it.
     Parked,
-    /// On each later one.
+    /// The connection continues an earlier one.
     Resumed {
         /// The bytes that the node has received.
         received: u64,
         /// The connection is relayed or comes from a new address, so the agent should open another for new streams.
         replace: bool,
-        /// The node routes new streams to it until then. Nodes of 0.5.0 do not report that.
+        /// Whether the node routes new streams to this connection until it is replaced. Nodes of 0.5.0 do not report
+        /// that.
         #[serde(default)]
         may_serve: bool,
     },
 }
 
 impl Greeting {
-    /// Sends the greeting.
+    /// Sends the greeting, within the handshake timeout.
     pub async fn send(&self, io: &mut BoxIo) -> Result<()> {
         let json = serde_json::to_vec(self)?;
         let length = u16::try_from(json.len()).map_err(Error::other)?.to_be_bytes();

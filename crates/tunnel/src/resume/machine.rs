@@ -1,4 +1,5 @@
-//! The state machine of one end. It does no I/O: the caller passes the bytes that it has read, and a function that writes.
+//! The state machine of one end. It does no I/O: the caller passes the bytes that it has read, and a function that
+//! writes.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::task::{Poll, ready};
@@ -7,9 +8,10 @@ use super::record::{HEADER, MAX_COUNT, Record};
 use super::replay::ReplayBuffer;
 use crate::limits::{ACK_AFTER, ACK_WITH_DATA_AFTER, MAX_FRAME};
 
-/// Slices of data per write: see `io/write_buffer.rs`.
+/// The maximum slices of data per write. `io/write_buffer.rs` passes its buffer, and a frame's header and payload.
 const SLICES: usize = 3;
-/// Room in the replay buffer is checked between records, and acknowledgments wait for their end.
+/// The maximum length of a data record. Room in the replay buffer is checked only between records, and acknowledgments
+/// wait for their end.
 const MAX_RECORD: usize = 2 * MAX_FRAME as usize;
 
 /// The result of a handshake that resumes a stream.
@@ -17,9 +19,9 @@ const MAX_RECORD: usize = 2 * MAX_FRAME as usize;
 #[non_exhaustive]
 pub struct Offsets {
     pub(super) attempt: u64,
-    /// What the peer reported as received. This end sends from there.
+    /// The bytes that the peer reported as received. This end sends from there.
     pub(super) send: u64,
-    /// What this end reported. More may have arrived on the old connection since.
+    /// The bytes that this end reported as received. More may have arrived on the old connection since.
     pub(super) receive: u64,
 }
 
@@ -34,10 +36,10 @@ impl Offsets {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ResumeError {
-    /// One end has closed it.
+    /// One end has closed the stream.
     #[error("the tunnel is closed")]
     Closed,
-    /// One attempt wins.
+    /// Another attempt has won.
     #[error("this attempt or a later one has already resumed the tunnel")]
     Superseded,
     /// The peer reports more than was sent, or less than it has acknowledged.
@@ -51,17 +53,30 @@ pub(super) struct Machine {
     received: u64,
     /// The attempt that opened the current connection.
     attempt: u64,
-    /// The bytes that the peer and this end had received then, and whether any bytes had to be sent again.
-    resumed_at: Option<(u64, u64, bool)>,
+    /// The state when the current connection began, unless it is the first.
+    resumed_at: Option<ResumePoint>,
     tx: Tx,
     rx: Rx,
+    /// Whether [`Record::End`] follows the data.
     is_finishing: bool,
     has_ended: bool,
+}
+
+/// The state at a resumption, against which the next one measures progress.
+#[derive(Clone, Copy)]
+struct ResumePoint {
+    /// The bytes that the peer had received.
+    sent: u64,
+    /// The bytes that this end had received.
+    received: u64,
+    /// Whether any bytes had to be sent again.
+    had_backlog: bool,
 }
 
 /// The sending direction of the current connection.
 #[derive(Default)]
 struct Tx {
+    /// The stream offset of the next byte to write.
     offset: u64,
     /// The headers of up to two records, of which the last `unsent` bytes remain.
     headers: [u8; 2 * HEADER],
@@ -76,10 +91,13 @@ struct Tx {
 /// The receiving direction of the current connection.
 #[derive(Default)]
 struct Rx {
+    /// The stream offset of the next byte to arrive. It is behind `Machine::received` while the peer repeats bytes.
     offset: u64,
     acknowledged: u64,
+    /// The next record's header, of which `filled` bytes have arrived.
     header: [u8; HEADER],
     filled: usize,
+    /// What remains of the current data record.
     remaining: usize,
     is_ack_requested: bool,
 }
@@ -91,8 +109,8 @@ impl Machine {
             received: 0,
             attempt: 0,
             resumed_at: None,
-            tx: Default::default(),
-            rx: Default::default(),
+            tx: Tx::default(),
+            rx: Rx::default(),
             is_finishing: false,
             has_ended: false,
         }
@@ -111,12 +129,12 @@ impl Machine {
         self.replay.len()
     }
 
-    /// The bytes before the peer's next header.
+    /// Returns the bytes that precede the peer's next header.
     pub(super) fn expected(&self) -> usize {
         self.rx.remaining
     }
 
-    /// Whether nothing more will be received.
+    /// Returns whether nothing more will be received.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended
     }
@@ -130,6 +148,7 @@ impl Machine {
         self.is_finishing = true;
     }
 
+    /// Checks that the stream could continue from these offsets.
     pub(super) fn check(&self, Offsets { attempt, send, receive }: Offsets) -> Result<(), ResumeError> {
         if self.has_ended {
             return Err(ResumeError::Closed);
@@ -139,24 +158,22 @@ impl Machine {
         }
         let is_possible =
             (self.replay.start()..=self.replay.end()).contains(&send) && receive <= self.received;
-        is_possible.then_some(()).ok_or(ResumeError::Offset)
+        if is_possible { Ok(()) } else { Err(ResumeError::Offset) }
     }
 
-    /// Whether the current connection has brought a PING closer to its acknowledgment, given the offsets of the next.
-    /// The PING waits behind this end's backlog, and the acknowledgment behind the peer's.
+    /// Returns whether the current connection has brought a PING closer to its acknowledgment, given the offsets of the
+    /// next. The PING waits behind this end's backlog, and the acknowledgment behind the peer's.
     pub(super) fn has_progressed(&self, next: Offsets) -> bool {
-        self.resumed_at.is_none_or(
-            |(sent, received, had_backlog)| {
-                if had_backlog { next.send > sent } else { self.received > received }
-            },
-        )
+        let Some(start) = self.resumed_at else { return true };
+        if start.had_backlog { next.send > start.sent } else { self.received > start.received }
     }
 
     /// Continues on a new connection.
     pub(super) fn resume(&mut self, offsets: Offsets) -> Result<(), ResumeError> {
         self.check(offsets)?;
         self.attempt = offsets.attempt;
-        self.resumed_at = Some((offsets.send, self.received, offsets.send < self.replay.end()));
+        let had_backlog = offsets.send < self.replay.end();
+        self.resumed_at = Some(ResumePoint { sent: offsets.send, received: self.received, had_backlog });
         self.replay.acknowledge(offsets.send);
         self.tx = Tx { offset: offsets.send, ..Tx::default() };
         self.rx = Rx { offset: offsets.receive, acknowledged: offsets.receive, ..Rx::default() };
@@ -171,6 +188,7 @@ impl Machine {
         while at < input.len() && !self.has_ended {
             if rx.remaining > 0 {
                 let count = rx.remaining.min(input.len() - at);
+                // Bytes that have already arrived on the previous connection are dropped.
                 let repeated = (self.received - rx.offset).min(count as u64) as usize;
                 if at + repeated != length {
                     input.copy_within(at + repeated..at + count, length);
@@ -182,6 +200,7 @@ impl Machine {
                 self.received = self.received.max(rx.offset);
                 continue;
             }
+
             rx.header[rx.filled] = input[at];
             at += 1;
             rx.filled = (rx.filled + 1) % HEADER;
@@ -218,6 +237,7 @@ impl Machine {
             {
                 return Poll::Ready(Ok(0));
             }
+
             let tx = &mut self.tx;
             let is_replaying = tx.offset < self.replay.end();
             let replayed = [IoSlice::new(if is_replaying { self.replay.at(tx.offset) } else { &[] })];
@@ -230,6 +250,7 @@ impl Machine {
             if count == 0 {
                 return Poll::Ready(Ok(0));
             }
+
             let written = ready!(write(&slices[..count]))?;
             if written == 0 {
                 return Poll::Ready(Err(ErrorKind::WriteZero.into()));
@@ -254,19 +275,25 @@ impl Machine {
         if tx.sent_end {
             return false;
         }
-        tx.remaining = MAX_RECORD.min(match (self.replay.end() - tx.offset, offered) {
-            (0, 1..) => offered.min(self.replay.room()),
-            (backlog, _) => backlog as usize,
-        });
-        if tx.remaining > 0 || offered > 0 && tx.requested.replace(tx.offset) != Some(tx.offset) {
+        let backlog = self.replay.end() - tx.offset;
+        let length =
+            if backlog == 0 && offered > 0 { offered.min(self.replay.room()) } else { backlog as usize };
+        tx.remaining = length.min(MAX_RECORD);
+        if tx.remaining > 0 {
             tx.prepend(Record::Data(tx.remaining as u32));
+        } else if offered > 0 && tx.requested != Some(tx.offset) {
+            // The replay buffer is full, so an empty record requests an acknowledgment.
+            tx.requested = Some(tx.offset);
+            tx.prepend(Record::Data(0));
         } else if offered == 0 && self.is_finishing {
             tx.sent_end = true;
             tx.prepend(Record::End);
         }
+
         let owed = (rx.offset - rx.acknowledged).min(MAX_COUNT.into());
         let threshold = if tx.unsent > 0 { ACK_WITH_DATA_AFTER } else { ACK_AFTER };
-        if std::mem::take(&mut rx.is_ack_requested) && owed > 0 || owed >= threshold {
+        let is_requested = std::mem::take(&mut rx.is_ack_requested);
+        if (is_requested && owed > 0) || owed >= threshold {
             rx.acknowledged += owed;
             tx.prepend(Record::Ack(owed as u32));
         }
@@ -281,7 +308,7 @@ impl Tx {
     }
 }
 
-/// The nonempty slices that make up at most `count` bytes.
+/// Returns the nonempty slices that make up the first `count` bytes of `data`, or all of it if it is shorter.
 pub(super) fn first_bytes<'a>(data: &'a [IoSlice<'_>], mut count: usize) -> impl Iterator<Item = &'a [u8]> {
     data.iter().filter_map(move |slice| {
         let slice = &slice[..slice.len().min(count)];

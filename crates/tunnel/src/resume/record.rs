@@ -5,7 +5,7 @@ pub(super) const MAX_COUNT: u32 = (1 << 30) - 1;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Record {
-    /// This many bytes of the stream follow. 0 requests an acknowledgment.
+    /// This many bytes of the stream follow. A count of 0 requests an acknowledgment.
     Data(u32),
     /// This many more bytes were received.
     Ack(u32),

@@ -18,7 +18,7 @@ const MAX_CHUNK: usize = 64 << 10;
 const IDLE_CHUNKS: usize = 4;
 
 pub(super) struct ReplayBuffer {
-    /// Each with the stream offset of its first byte.
+    /// The chunks, each with the stream offset of its first byte.
     chunks: VecDeque<(u64, Chunk)>,
     start: u64,
     end: u64,
@@ -48,12 +48,12 @@ impl ReplayBuffer {
         ReplayBuffer { chunks: VecDeque::new(), start: 0, end: 0, limit, budget, payloads: Arc::default() }
     }
 
-    /// The bytes acknowledged so far.
+    /// Returns the bytes acknowledged so far.
     pub(super) fn start(&self) -> u64 {
         self.start
     }
 
-    /// The bytes sent so far.
+    /// Returns the bytes sent so far.
     pub(super) fn end(&self) -> u64 {
         self.end
     }
@@ -62,12 +62,14 @@ impl ReplayBuffer {
         (self.end - self.start) as usize
     }
 
-    /// A buffer may grow to a quarter of the unused budget, so peers that never acknowledge cannot take all of it.
+    /// Returns how many more bytes fit. A buffer may grow to a quarter of the unused budget, so peers that never
+    /// acknowledge cannot take all of it.
     pub(super) fn room(&self) -> usize {
         let share = REPLAY_BUDGET.saturating_sub(self.budget.0.load(Relaxed)) / 4;
         share.max(MIN_REPLAY).min(self.limit).saturating_sub(self.len())
     }
 
+    /// Appends sent data, as a reference to its queued chunk if possible, and otherwise as a copy.
     pub(super) fn push(&mut self, data: &[u8]) {
         let charged = self.charge();
         match self.payloads.share(data) {
@@ -115,13 +117,14 @@ impl ReplayBuffer {
         }
     }
 
-    /// Some of the bytes from `offset` on, which must be within the buffer.
+    /// Returns some of the bytes from `offset` on, which must be within the buffer.
     pub(super) fn at(&self, offset: u64) -> &[u8] {
         let (start, chunk) = &self.chunks[self.chunks.partition_point(|(start, _)| *start <= offset) - 1];
         &chunk[(offset - start) as usize..]
     }
 
-    /// Rounded down, so that small requests never write to the shared counter.
+    /// Returns the bytes that count against the budget. They are rounded down, so that small requests never write to
+    /// the shared counter.
     fn charge(&self) -> usize {
         self.len() / MIN_REPLAY * MIN_REPLAY
     }
@@ -143,7 +146,7 @@ mod tests {
         for (others, is_shared) in [(0, true), (MAX_SHARED_REPLAY, false)] {
             let mut buffer = ReplayBuffer::new(1 << 20, Arc::new(ReplayBudget(others.into())));
             let queued = buffer.payloads.add(data.slice(..200_000));
-            // The last reaches beyond the queued chunk.
+            // The last range reaches beyond the queued chunk.
             for range in [0..9, 9..100_000, 100_000..100_009, 100_009..300_000] {
                 buffer.push(&data[range]);
             }

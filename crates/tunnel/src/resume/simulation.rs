@@ -72,7 +72,7 @@ const NODE: usize = 1;
 
 struct Pair {
     ends: [End; 2],
-    /// By attempt.
+    /// The connections, indexed by their attempt.
     connections: Vec<Connection>,
 }
 
@@ -82,7 +82,7 @@ struct End {
     sent: usize,
 }
 
-/// The arrays are indexed by the receiving end.
+/// A simulated connection. Its arrays are indexed by the receiving end.
 #[derive(Default)]
 struct Connection {
     in_flight: [VecDeque<u8>; 2],
@@ -133,7 +133,8 @@ impl Pair {
         self.connections.push(Connection { reported, ..Connection::default() });
     }
 
-    /// The node writes its greeting, the node switches, the agent switches. The agent cannot tell if the node failed to.
+    /// Takes the next of three steps: the node writes its greeting, the node switches, and the agent switches. The
+    /// agent cannot tell if the node has failed to switch.
     fn advance_handshake(&mut self, attempt: usize) {
         let Connection { reported, step, .. } = &mut self.connections[attempt];
         *step = step.saturating_add(1);

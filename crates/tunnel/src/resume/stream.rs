@@ -17,32 +17,34 @@ use crate::liveness::lifecycle::Event;
 use crate::liveness::line::Line;
 use crate::{Settings, Windows};
 
-/// The most bytes that one read or write moves in memory to remove or add a header.
+/// The maximum bytes that one read or write moves in memory to remove or add a header.
 const MAX_COPY: usize = 32 << 10;
 
-/// Gives a resumable stream its next connection. It does not keep the stream open.
+/// A handle that gives a resumable stream its next connection. It does not keep the stream open.
 #[derive(Clone)]
 pub struct ResumeHandle(Weak<Mutex<State>>);
 
-/// For one task, which must keep reading: acknowledgments arrive among the data.
+/// The byte stream that h2 runs on. Only one task may use it, and that must keep reading, because acknowledgments
+/// arrive among the data.
 struct ResumableStream(Arc<Mutex<State>>);
 
 struct State {
     machine: Machine,
     connection: Option<Connection>,
-    /// See [`ResumeHandle::enable`].
+    /// The session's state and how long it waits for a new connection, once [`ResumeHandle::enable`] has set them.
     line: Option<(Arc<Line>, Duration)>,
     waker: Waker,
-    /// A write waits for an acknowledgment.
+    /// Whether a write waits for an acknowledgment.
     is_full: bool,
-    /// See [`ResumeHandle::was_closed`].
+    /// The flag behind [`ResumeHandle::was_closed`].
     was_closed: bool,
 }
 
 struct Connection {
     io: BoxIo,
-    /// Reading goes on, since the peer may have ended the tunnel on purpose.
+    /// Whether a write has failed. Reading goes on, since the peer may have ended the tunnel on purpose.
     has_write_failed: bool,
+    /// Dropping this completes the receiver that [`ResumeHandle::resume`] returned.
     _in_use: Option<oneshot::Sender<()>>,
 }
 
@@ -64,12 +66,13 @@ impl ResumeHandle {
         (Box::new(ResumableStream(state)), handle)
     }
 
+    /// Runs `action` under the stream's lock. Returns `None` if the stream has been dropped.
     fn with<T>(&self, action: impl FnOnce(&mut State) -> T) -> Option<T> {
         self.0.upgrade().map(|state| action(&mut state.lock()))
     }
 
-    /// From now on, the loss of the connection suspends the session of `windows`, which ends after `timeout` without another.
-    /// Until then, it ends the stream.
+    /// Makes the loss of the connection suspend the session of `windows`, which then ends after `timeout` without
+    /// another. Before this call, such a loss ends the stream.
     pub(crate) fn enable(&self, windows: &Windows, timeout: Duration) {
         self.with(|state| {
             windows.payloads.get_or_init(|| state.machine.replay.payloads.clone());
@@ -77,12 +80,12 @@ impl ResumeHandle {
         });
     }
 
-    /// The bytes received so far.
+    /// Returns the bytes received so far.
     pub fn received(&self) -> u64 {
         self.with(|state| state.machine.received()).unwrap_or_default()
     }
 
-    /// Whether [`ResumeHandle::resume`] would succeed now.
+    /// Checks whether [`ResumeHandle::resume`] would succeed now.
     pub fn check(&self, offsets: Offsets) -> std::result::Result<(), ResumeError> {
         self.with(|state| state.machine.check(offsets)).unwrap_or(Err(ResumeError::Closed))
     }
@@ -110,29 +113,37 @@ impl ResumeHandle {
 
     /// Closes the connection that was attached with these offsets, if it is still in use.
     pub fn disconnect(&self, offsets: Offsets) {
-        self.with(|state| (state.machine.attempt() == offsets.attempt).then(|| state.disconnect()));
+        self.with(|state| {
+            if state.machine.attempt() == offsets.attempt {
+                state.disconnect();
+            }
+        });
     }
 
-    /// Whether there is a connection, which may be silent.
+    /// Returns whether there is a connection, which may be silent.
     pub fn is_connected(&self) -> bool {
         self.with(|state| state.connection.is_some()).unwrap_or_default()
     }
 
-    /// Whether a working connection has ended with an end of file. Unlike a reset, that comes from the peer's process or
-    /// from a proxy, and not from a firewall.
+    /// Returns whether a working connection has ended with an end of file. Unlike a reset, that comes from the peer's
+    /// process or from a proxy, and not from a firewall.
     pub fn was_closed(&self) -> bool {
         self.with(|state| state.was_closed).unwrap_or_default()
     }
 
     /// Closes a silent connection. The session stays suspended, with the same deadline.
     pub fn release(&self) {
-        self.with(|state| {
-            state.connection.take_if(|_| state.line.as_ref().is_some_and(|(line, _)| line.link().is_down()))
+        let released = self.with(|state| {
+            let is_down = state.line.as_ref().is_some_and(|(line, _)| line.link().is_down());
+            if is_down { state.connection.take() } else { None }
         });
+        // The connection closes here, outside the lock.
+        drop(released);
     }
 }
 
 impl State {
+    /// Closes the connection. The session waits for another if resumption is enabled, and otherwise the stream ends.
     fn disconnect(&mut self) {
         match (self.connection.take(), &self.line) {
             (None, _) => {}
@@ -177,7 +188,7 @@ impl State {
         Poll::Ready(Ok(()))
     }
 
-    /// Without `data`, this flushes.
+    /// Writes as much of `data` as the connection takes. If `data` is empty, it flushes.
     fn poll_send(&mut self, cx: &mut Context<'_>, data: &[IoSlice<'_>]) -> Poll<Result<usize>> {
         if let Some(Connection { io, has_write_failed: has_failed @ false, .. }) = &mut self.connection {
             let sent = match self.machine.send(data, |slices| poll_write_joined(io, cx, slices)) {
@@ -196,14 +207,15 @@ impl State {
             }
         }
         if self.machine.has_ended() {
-            // Nobody would read it. The next read reports the end.
+            // Nobody would read the data, so it is discarded. The next read reports the end.
             return Poll::Ready(Ok(data.iter().map(|slice| slice.len()).sum()));
         }
         self.wait(cx)
     }
 }
 
-/// On a WebSocket or a relay, a header alone would take a frame of its own.
+/// Writes the slices at once, and joins them if `io` has no vectored writes. On a WebSocket or a relay, a header alone
+/// would take a frame of its own.
 fn poll_write_joined(io: &mut BoxIo, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<Result<usize>> {
     if slices.len() == 1 || io.is_write_vectored() {
         return Pin::new(io).poll_write_vectored(cx, slices);
@@ -251,17 +263,18 @@ impl AsyncWrite for ResumableStream {
 }
 
 impl Drop for ResumableStream {
-    /// Best effort: a peer that misses the end takes it for a broken connection.
+    /// Tries once to send the end. A peer that misses it takes the close for a broken connection.
     fn drop(&mut self) {
         let state = &mut *self.0.lock();
         let cx = &mut Context::from_waker(Waker::noop());
         state.machine.finish();
         state.machine.abort();
-        // A blocked write may set a timer.
+        // A blocked write may set a timer, which needs a runtime.
         if tokio::runtime::Handle::try_current().is_ok() {
             let _ = state.poll_send(cx, &[]);
-            let _ =
-                state.connection.take().map(|mut connection| Pin::new(&mut connection.io).poll_shutdown(cx));
+            if let Some(mut connection) = state.connection.take() {
+                let _ = Pin::new(&mut connection.io).poll_shutdown(cx);
+            }
         }
     }
 }

@@ -57,13 +57,12 @@ type Accepted = (Request<RecvStream>, SendResponse<Bytes>);
 pub struct Incoming {
     /// The request. Its body may still be arriving.
     pub request: Request<Receiver>,
-    /// Handle for sending the response.
+    /// The handle for sending the response.
     pub respond: SendResponse<Bytes>,
 }
 
 impl<I: Io> AgentSession<I> {
-    /// Starts HTTP/2 as its server and waits for the node's control stream, within
-    /// [`HANDSHAKE_TIMEOUT`].
+    /// Starts HTTP/2 as its server and waits for the node's control stream, within [`HANDSHAKE_TIMEOUT`].
     pub async fn handshake(io: I, settings: &Settings) -> Result<(Self, ControlStream), SessionError> {
         let whole = async {
             let mut session = Self::start(io, settings).await?;
@@ -73,7 +72,7 @@ impl<I: Io> AgentSession<I> {
             Ok((session, control))
         };
         let timed_out = |_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT);
-        // Boxed to keep the caller's future small.
+        // The future is boxed to keep the caller's small.
         timeout(HANDSHAKE_TIMEOUT, Box::pin(whole)).await.map_err(timed_out)?
     }
 
@@ -97,7 +96,8 @@ impl<I: Io> AgentSession<I> {
 
     /// Lets transfers move between this connection and the others that have joined `siblings`.
     pub fn join(&mut self, siblings: &Siblings) {
-        self.acceptor.siblings.insert(siblings.clone()).add(&self.windows);
+        self.acceptor.siblings = Some(siblings.clone());
+        siblings.add(&self.windows);
     }
 
     /// Takes the handle of the stream below. The session then outlives its connection for `session_timeout`: the error
@@ -107,46 +107,61 @@ impl<I: Io> AgentSession<I> {
     }
 
     /// Returns the next stream, or `None` after a clean shutdown. This also drives the connection, so it must be polled
-    /// continuously. It leaves out a stream that the node has already reset. Cancel safe.
+    /// continuously. It leaves out a stream that the node has already reset, and is cancel safe.
     pub async fn accept(&mut self) -> Option<Result<Incoming, SessionError>> {
-        // `poll_next` yields when its poll budget is used up.
-        poll_fn(|cx| {
-            loop {
-                if !self.acceptor.backlog.is_empty()
-                    && let Some(incoming) = self.release()
-                {
-                    return Poll::Ready(Some(Ok(incoming)));
-                }
-                self.maintenance.acknowledged = None;
-                let now = Instant::now();
-                let (request, mut respond) = match self.poll_next(cx, now) {
-                    Poll::Ready(Some(Ok(accepted))) => accepted,
-                    Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
-                    Poll::Ready(None) => return Poll::Ready(None),
-                    Poll::Pending if self.maintenance.acknowledged.is_some() => continue,
-                    Poll::Pending => return Poll::Pending,
-                };
-                self.acceptor.delivery.stream_accepted();
-                if carrier::is_requested(&request) {
-                    carrier::accept(request, respond, &self.windows, self.acceptor.siblings.as_ref());
-                    continue;
-                }
-                let (mut head, body) = request.into_parts();
-                let observe = || self.maintenance.observe(now, |lifecycle| lifecycle.pending());
-                let is_delayed =
-                    self.acceptor.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
-                if !is_delayed && is_reset(&mut respond) {
-                    continue;
-                }
-                let body = self.windows.receive_request(&mut head, body, now);
-                let incoming = Incoming { request: Request::from_parts(head, body), respond };
-                if !is_delayed {
-                    return Poll::Ready(Some(Ok(incoming)));
-                }
-                self.hold(incoming);
+        poll_fn(|cx| self.poll_accept(cx)).await
+    }
+
+    fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Incoming, SessionError>>> {
+        // The loop ends, because `poll_next` yields when its poll budget is used up.
+        loop {
+            if !self.acceptor.backlog.is_empty()
+                && let Some(incoming) = self.release()
+            {
+                return Poll::Ready(Some(Ok(incoming)));
             }
-        })
-        .await
+
+            self.maintenance.acknowledged = None;
+            let now = Instant::now();
+            let accepted = match self.poll_next(cx, now) {
+                Poll::Ready(Some(Ok(accepted))) => accepted,
+                Poll::Ready(Some(Err(error))) => return Poll::Ready(Some(Err(error))),
+                Poll::Ready(None) => return Poll::Ready(None),
+                // The acknowledgment may release a stream of the backlog.
+                Poll::Pending if self.maintenance.acknowledged.is_some() => continue,
+                Poll::Pending => return Poll::Pending,
+            };
+            if let Some(incoming) = self.admit(accepted, now) {
+                return Poll::Ready(Some(Ok(incoming)));
+            }
+        }
+    }
+
+    /// Returns a new stream if it may start now. Otherwise it is a transfer's carrier, joins the backlog, or has
+    /// been reset.
+    #[inline]
+    fn admit(&mut self, (request, mut respond): Accepted, now: Instant) -> Option<Incoming> {
+        self.acceptor.delivery.stream_accepted();
+        if carrier::is_requested(&request) {
+            carrier::accept(request, respond, &self.windows, self.acceptor.siblings.as_ref());
+            return None;
+        }
+
+        let (mut head, body) = request.into_parts();
+        let observe = || self.maintenance.observe(now, |lifecycle| lifecycle.pending());
+        let is_delayed =
+            self.acceptor.backlog.is_delayed(&mut head.headers, self.windows.line(), now, observe);
+        if !is_delayed && is_reset(&mut respond) {
+            return None;
+        }
+
+        let body = self.windows.receive_request(&mut head, body, now);
+        let incoming = Incoming { request: Request::from_parts(head, body), respond };
+        if is_delayed {
+            self.hold(incoming);
+            return None;
+        }
+        Some(incoming)
     }
 
     /// Adds a stream to the backlog.
@@ -173,6 +188,7 @@ impl<I: Io> AgentSession<I> {
         }
     }
 
+    /// Drives the connection and its maintenance, until h2 has a new stream.
     fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
@@ -184,10 +200,11 @@ impl<I: Io> AgentSession<I> {
         if let Some(ping) = &self.maintenance.acknowledged {
             self.acceptor.delivery.ping_acknowledged(ping.at);
         }
+
         // One read can deliver hundreds of streams, and a flood never lets up. Without yielding, their tasks would
         // never run to see that most were reset, and would accumulate.
         let turn = ready!(poll_proceed(cx));
-        // Before the poll, since another thread may queue a stream's last frames during it.
+        // This is read before the poll, since another thread may queue a stream's last frames during it.
         let had_streams = self.has_streams();
         let Self { coalescer, io, connection, acceptor, .. } = self;
         let accepted = coalescer.poll(cx, now, |cx| {
@@ -197,6 +214,7 @@ impl<I: Io> AgentSession<I> {
             }
             accepted
         });
+
         if accepted.is_ready() {
             turn.made_progress();
             // Accept a batch of streams without yielding: no response can be ready in between.
@@ -213,21 +231,27 @@ impl<I: Io> AgentSession<I> {
         self.maintenance.load.round_trip.clone()
     }
 
-    /// The state of the connection.
+    /// Returns the state of the connection.
     pub fn line(&self) -> &Arc<Line> {
         self.windows.line()
     }
 
-    /// Whether any accepted stream is still in use.
+    /// Returns whether any accepted stream is still in use.
     pub fn has_streams(&self) -> bool {
         Arc::strong_count(&self.windows) > self.own_references
     }
 
-    /// For another task: returns the bytes that streams have read so far, or `None` while no stream is open.
+    /// Returns a function for another task, which gives the bytes that streams have read so far, or `None` while no
+    /// stream is open.
     pub fn watch_streams(&self) -> Box<dyn Fn() -> Option<u64> + Send + Sync> {
         let windows = Arc::downgrade(&self.windows);
         let own_references = self.own_references;
-        Box::new(move || (windows.strong_count() > own_references).then_some(windows.upgrade()?.consumed()))
+        Box::new(move || {
+            if windows.strong_count() <= own_references {
+                return None;
+            }
+            Some(windows.upgrade()?.consumed())
+        })
     }
 
     /// Returns a handle that tells whether the node has received all that the streams have sent.
@@ -245,6 +269,7 @@ fn is_reset(respond: &mut SendResponse<Bytes>) -> bool {
     respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
+/// Responds to the control stream, with headers that announce what this end supports.
 fn accept_control(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,

@@ -19,13 +19,13 @@ use piko_wire::LISTENER;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::flow::transfer::{Carrier, Key, Transfer};
+use crate::flow::transfer::{Carrier, Direction, Key, Transfer};
 use crate::flow::windows::{Registered, Windows};
 use crate::limits::HANDSHAKE_TIMEOUT;
 
 const PATH: &str = "/piko/v1/carrier/";
 
-/// Connections whose transfers may move to each other, by ID: those of an agent, or of a peer port.
+/// The connections whose transfers may move to each other, by ID. They are those of one agent, or of one peer port.
 #[derive(Clone, Default)]
 pub struct Siblings(Arc<Mutex<HashMap<[u8; 16], Weak<Windows>>>>);
 
@@ -33,7 +33,9 @@ impl Siblings {
     pub(super) fn add(&self, windows: &Arc<Windows>) {
         let mut all = self.0.lock();
         all.retain(|_, other| other.strong_count() > 0);
-        all.extend(windows.id.get().map(|id| (*id, Arc::downgrade(windows))));
+        if let Some(id) = windows.id.get() {
+            all.insert(*id, Arc::downgrade(windows));
+        }
     }
 }
 
@@ -45,23 +47,29 @@ pub(super) fn read_id(hex: &str) -> Option<[u8; 16]> {
     u128::from_str_radix(hex, 16).ok().map(u128::to_be_bytes)
 }
 
-/// The node's side. After `None`, the transfer stays where it is.
+/// Opens a carrier for `transfer` on a bulk lane, at the node's end. If it returns `None`, the transfer stays where it
+/// is.
 pub(super) async fn open(
     transfer: &Transfer,
     mut lane: SendRequest<Bytes>,
     windows: Arc<Windows>,
 ) -> Option<()> {
-    let Key { connection, stream, sends } = transfer.key;
-    let path = format!("{PATH}{}/{stream}/{}", write_id(connection), if sends { "up" } else { "down" });
+    let Key { connection, stream, direction } = transfer.key;
+    let suffix = match direction {
+        Direction::Send => "up",
+        Direction::Receive => "down",
+    };
+    let path = format!("{PATH}{}/{stream}/{suffix}", write_id(connection));
     let request = Request::patch(path).body(()).ok()?;
-    if sends {
+    if direction == Direction::Send {
         let (response, carrier) = lane.send_request(request, false).ok()?;
         timeout(HANDSHAKE_TIMEOUT, response).await.ok()?.ok()?;
         return transfer.offer(Carrier::Send(carrier, windows)).then_some(());
     }
+
     let mut receiver = expect(transfer)?;
     let response = lane.send_request(request, true).ok()?.0;
-    // No timeout: the agent may already have switched.
+    // This wait has no timeout, because the agent may already have switched.
     let response = tokio::select! {
         response = response => response.ok()?,
         () = receiver.closed() => return None,
@@ -69,38 +77,48 @@ pub(super) async fn open(
     receiver.send(register(&windows, response.into_body())).ok()
 }
 
-/// A client's request always names a listener.
+/// Returns whether a stream is a carrier. A client cannot open one, because its requests always name a listener.
 pub(super) fn is_requested(request: &Request<RecvStream>) -> bool {
     request.method() == Method::PATCH
         && request.uri().path().starts_with(PATH)
         && !request.headers().contains_key(LISTENER)
 }
 
-/// The agent's side.
+/// Attaches a carrier to its transfer at the agent's end, or refuses the stream.
 pub(super) fn accept(
     request: Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
     windows: &Arc<Windows>,
     siblings: Option<&Siblings>,
 ) {
-    let attach = || {
-        let mut parts = request.uri().path().strip_prefix(PATH)?.split('/');
-        let connection = read_id(parts.next()?)?;
-        let stream = parts.next()?.parse().ok()?;
-        let origin = siblings?.0.lock().get(&connection)?.upgrade()?;
-        let transfer = origin.find_transfer(Key { connection, stream, sends: parts.next()? == "down" })?;
-        if transfer.key.sends {
-            let carrier = respond.send_response(Response::new(()), false).ok()?;
-            return transfer.offer(Carrier::Send(carrier, windows.clone())).then_some(());
-        }
-        expect(&transfer)?.send(register(windows, request.into_body())).ok()?;
-        respond.send_response(Response::new(()), true).ok().map(drop)
-    };
-    if attach().is_none() {
+    if attach(request, &mut respond, windows, siblings).is_none() {
         respond.send_reset(Reason::REFUSED_STREAM);
     }
 }
 
+/// Returns `None` if the carrier names no transfer, or that cannot take it.
+fn attach(
+    request: Request<RecvStream>,
+    respond: &mut SendResponse<Bytes>,
+    windows: &Arc<Windows>,
+    siblings: Option<&Siblings>,
+) -> Option<()> {
+    let mut parts = request.uri().path().strip_prefix(PATH)?.split('/');
+    let connection = read_id(parts.next()?)?;
+    let stream = parts.next()?.parse().ok()?;
+    let direction = if parts.next()? == "down" { Direction::Send } else { Direction::Receive };
+    let origin = siblings?.0.lock().get(&connection)?.upgrade()?;
+    let transfer = origin.find_transfer(Key { connection, stream, direction })?;
+
+    if direction == Direction::Send {
+        let carrier = respond.send_response(Response::new(()), false).ok()?;
+        return transfer.offer(Carrier::Send(carrier, windows.clone())).then_some(());
+    }
+    expect(&transfer)?.send(register(windows, request.into_body())).ok()?;
+    respond.send_response(Response::new(()), true).ok().map(drop)
+}
+
+/// Prepares a transfer's receiver for a carrier, and returns the channel on which to deliver that.
 fn expect(transfer: &Transfer) -> Option<oneshot::Sender<Registered>> {
     let (sender, receiver) = oneshot::channel();
     transfer.offer(Carrier::Receive(receiver)).then_some(sender)
@@ -108,7 +126,7 @@ fn expect(transfer: &Transfer) -> Option<oneshot::Sender<Registered>> {
 
 fn register(windows: &Arc<Windows>, carrier: RecvStream) -> Registered {
     let carrier = windows.register(carrier, 0);
-    // It is not read until the first stream has been, whose own timeout applies meanwhile.
+    // The carrier is not read until the first stream has been, whose own timeout applies meanwhile.
     carrier.slot.extend_timeout();
     carrier
 }

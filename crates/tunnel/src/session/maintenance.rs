@@ -23,12 +23,12 @@ use crate::liveness::state::{CloseReason, Link};
 use crate::resume::ResumeHandle;
 use crate::{SessionError, Settings};
 
-/// Interval between scans while any stream has unread data.
+/// The interval between scans while any stream has unread data.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval between scans while unread data is limiting the windows, so that they recover quickly.
+/// The interval between scans while unread data is limiting the windows, so that they recover quickly.
 const SCAN_INTERVAL_UNDER_PRESSURE: Duration = Duration::from_secs(1);
 
-/// Window control of an h2 client or server connection.
+/// The window control of an h2 client or server connection.
 pub(crate) trait Connection {
     /// Changes the window of all streams. Returns `false` while the other end has not acknowledged the last change.
     fn resize(&mut self, window: u32) -> bool;
@@ -46,17 +46,20 @@ impl<I: Io> Connection for h2::server::Connection<BufferedIo<MeteredIo<I>>, Byte
     }
 }
 
+/// The reason for sending a PING.
 #[derive(Clone, Copy, PartialEq)]
 enum PingFor {
     Liveness,
     Window,
 }
 
-/// Maintenance state of one session. Poll it before every poll of the connection.
+/// The maintenance state of one session. Poll it before every poll of the connection.
 pub(crate) struct Maintenance {
     windows: Arc<Windows>,
     pings: PingPong,
+    /// The budget for the unread data of all streams, in bytes.
     budget: u32,
+    /// How long a stream's data may go unread.
     stall: Option<Duration>,
     pub(super) load: Arc<Load>,
     /// Whether a PING is outstanding in h2.
@@ -67,7 +70,8 @@ pub(crate) struct Maintenance {
     next_scan: Option<Instant>,
     /// A scan is due when [`Windows::surplus`] reaches this value.
     scan_at: u64,
-    /// Open streams at the last scan. A scan is due when their number more than doubles, since they share one budget.
+    /// The open streams at the last scan. A scan is due when their number more than doubles, since they share one
+    /// budget.
     open_at_scan: u32,
     /// Small frames are merged once both this received byte count and this time are reached.
     gather_at: (u64, Instant),
@@ -109,7 +113,7 @@ impl Maintenance {
         handle.enable(&self.windows, self.windows.line().update(|lifecycle| lifecycle.resume_timeout()));
     }
 
-    /// Runs any work that is due. Ready when the tunnel has failed.
+    /// Runs any work that is due. It is ready when the tunnel has failed.
     pub(crate) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -120,48 +124,69 @@ impl Maintenance {
         let received = self.windows.received();
         let needed = self.bdp.window();
         self.bdp.grow_if_fast(received, now);
-        let mut grown = self.bdp.window() > needed;
-        match self.is_pinging.then(|| self.pings.poll_pong(cx)) {
-            Some(Poll::Ready(Ok(_))) => {
-                self.handle_pong(now);
-                grown = self.bdp.window() > self.window;
+        let mut has_grown = self.bdp.window() > needed;
+        if self.is_pinging {
+            match self.pings.poll_pong(cx) {
+                Poll::Ready(Ok(_)) => {
+                    self.handle_pong(now);
+                    has_grown = self.bdp.window() > self.window;
+                }
+                Poll::Ready(Err(e)) => return Poll::Ready(SessionError::Http2(e)),
+                Poll::Pending => {}
             }
-            Some(Poll::Ready(Err(e))) => return Poll::Ready(SessionError::Http2(e)),
-            Some(Poll::Pending) | None => {}
         }
+
         let (ping, deadline) = match self.observe(now, |lifecycle| self.step(lifecycle, now)) {
             Ok(step) => step,
             Err(closed) => return Poll::Ready(closed),
         };
-        // Needs no timer: frames accumulate only while the connection is being polled.
-        if received >= self.gather_at.0 && now >= self.gather_at.1 {
+        self.gather_if_due(received, now);
+        if ping.is_some()
+            && let Err(e) = self.send_ping(cx)
+        {
+            return Poll::Ready(SessionError::Http2(e));
+        }
+
+        let is_crowded = self.windows.open() > self.open_at_scan.saturating_mul(2);
+        // Every regular PING causes a scan, or a reader stalled on a small amount of data would go unnoticed.
+        let is_due = ping == Some(PingFor::Liveness) || self.next_scan.is_some_and(|scan| now >= scan);
+        if has_grown || is_crowded || is_due || self.may_hold_more() {
+            self.scan(now);
+        }
+        self.resize_windows(connection);
+
+        self.arm(cx, self.next_scan.map_or(deadline, |scan| scan.min(deadline)));
+        Poll::Pending
+    }
+
+    /// Merges the streams' small frames. This needs no timer, since they accumulate only while the connection is
+    /// polled.
+    fn gather_if_due(&mut self, received: u64, now: Instant) {
+        let (due_bytes, due_at) = self.gather_at;
+        if received >= due_bytes && now >= due_at {
             self.windows.gather();
             self.gather_at = (received + GATHER_AFTER, now + GATHER_EVERY);
         }
-        if ping.is_some() {
-            if let Err(e) = self.pings.send_ping(Ping::opaque()) {
-                return Poll::Ready(SessionError::Http2(e));
-            }
-            self.is_pinging = true;
-            // Register the waker: nothing else wakes this task when the acknowledgment arrives.
-            let _ = self.pings.poll_pong(cx);
-        }
-        let crowded = self.windows.open() > self.open_at_scan.saturating_mul(2);
-        // Also on every regular PING, or a reader stalled on a small amount of data would go unnoticed.
-        let is_due = ping == Some(PingFor::Liveness) || self.next_scan.is_some_and(|scan| now >= scan);
-        if grown || crowded || is_due || self.may_hold_more() {
-            self.scan(now);
-        }
+    }
+
+    fn send_ping(&mut self, cx: &mut Context<'_>) -> Result<(), h2::Error> {
+        self.pings.send_ping(Ping::opaque())?;
+        self.is_pinging = true;
+        // This registers the waker. Nothing else wakes this task when the acknowledgment arrives.
+        let _ = self.pings.poll_pong(cx);
+        Ok(())
+    }
+
+    /// Advertises the stream window that the link needs, as far as the budget allows.
+    fn resize_windows(&mut self, connection: &mut impl Connection) {
         let wanted = self.bdp.window().min(self.allowed);
         // Small changes are not worth a frame.
         if wanted.abs_diff(self.window) > self.window / 8 && connection.resize(wanted) {
             self.window = wanted;
         }
-        self.arm(cx, self.next_scan.map_or(deadline, |scan| scan.min(deadline)));
-        Poll::Pending
     }
 
-    /// Returns the PING to send, if any, and the next deadline.
+    /// Applies the deadlines that have passed. Returns the PING to send, if any, and the next deadline.
     fn step(
         &self,
         lifecycle: &mut Lifecycle,
@@ -195,21 +220,22 @@ impl Maintenance {
         self.windows.line().notify();
     }
 
-    /// Call it after a poll of the connection has returned `Pending`.
+    /// Accounts for what a poll of the connection has read, and sends a heartbeat if one is due. Call it after that
+    /// poll has returned `Pending`.
     pub(crate) fn after_poll<I: Io>(&mut self, cx: &mut Context<'_>, now: Instant, io: &BufferedIo<I>) {
-        let (is_idle, has_changed, can_ping) = self.windows.line().update(|lifecycle| {
+        let (needs_heartbeat, has_changed, can_ping) = self.windows.line().update(|lifecycle| {
             let before = lifecycle.link();
             lifecycle.observe(self.load.counters(self.windows.received()), now);
             (lifecycle.poll_heartbeat(now), lifecycle.link() != before, lifecycle.can_ping())
         });
-        if self.heartbeat.is_due(self.windows.own_bytes(), now) || is_idle {
+        if self.heartbeat.is_due(self.windows.own_bytes(), now) || needs_heartbeat {
             io.send_if_idle(cx, &heartbeat::FRAME);
         }
         // Maintenance ran before the read. Poll again if the new data made work due, rather than wait for the timer.
-        if is_idle
+        if needs_heartbeat
             || has_changed
             || self.may_hold_more()
-            || can_ping && self.bdp.is_due(self.windows.received(), now)
+            || (can_ping && self.bdp.is_due(self.windows.received(), now))
         {
             cx.waker().wake_by_ref();
         }
@@ -223,11 +249,12 @@ impl Maintenance {
         })
     }
 
-    /// Whether unread data may have grown by an eighth of the budget since the last scan.
+    /// Returns whether unread data may have grown by an eighth of the budget since the last scan.
     fn may_hold_more(&self) -> bool {
         self.windows.surplus() >= self.scan_at
     }
 
+    /// Evicts stalled streams, derives the allowed window from what the others hold, and schedules the next scan.
     fn scan(&mut self, now: Instant) {
         let budget = u64::from(self.budget);
         let held = self.windows.scan(budget, self.stall);
@@ -239,6 +266,7 @@ impl Maintenance {
         self.open_at_scan = self.windows.open();
     }
 
+    /// Makes sure that the task is woken by `next`.
     fn arm(&mut self, cx: &mut Context<'_>, next: Instant) {
         // A deadline moves on with every request. Waking early once is cheaper than moving the timer each time.
         if next < self.timer.deadline() || self.timer.is_elapsed() {

@@ -32,7 +32,7 @@ use crate::resume::ResumeHandle;
 use crate::stream::send::Sender;
 use crate::{SessionError, Settings, Windows};
 
-/// Opens streams on a tunnel. Cheap to clone; the tunnel lives as long as its [`Driver`] runs.
+/// A handle that opens streams on a tunnel. It is cheap to clone, and the tunnel lives as long as its [`Driver`] runs.
 #[derive(Clone)]
 pub struct Opener {
     sender: SendRequest<Bytes>,
@@ -40,9 +40,9 @@ pub struct Opener {
     load: Arc<Load>,
 }
 
-/// Drives a tunnel's I/O. The tunnel makes progress only while this runs.
+/// The driver of a tunnel's I/O. The tunnel makes progress only while this runs.
 pub struct Driver<I: Io> {
-    /// Boxed, like `maintenance`, because every future that a driver passes through reserves space for it.
+    /// This and `maintenance` are boxed, because every future that a driver passes through reserves space for it.
     connection: Box<Connection<BufferedIo<MeteredIo<I>>, Bytes>>,
     io: BufferedIo<MeteredIo<I>>,
     maintenance: Box<Maintenance>,
@@ -59,28 +59,32 @@ pub async fn handshake<I: Io>(
         let io = BufferedIo::new(MeteredIo { io, windows: windows.clone(), load: load.clone() });
         let (sender, connection) = settings.client().handshake::<_, Bytes>(io.clone()).await?;
         let mut connection = Box::new(connection);
+
         let start = Instant::now();
         let (control, headers) = tokio::select! {
             // The control stream cannot open unless the connection is polled too.
             control = open_control(sender.clone(), *windows.id.get_or_init(rand::random)) => control?,
             ended = &mut connection => return Err(ended.map_or_else(Into::into, |()| SessionError::Closed)),
         };
+
         if headers.contains_key(SENT) {
             load.timestamps.get_or_init(Timestamps::default);
         }
         windows.can_move.store(headers.contains_key(BULK), Relaxed);
         windows.ends.get_or_init(|| describe_ends(settings, &headers));
+        // The lifecycle starts again, with the PING interval that the two ends have agreed on.
         let settings =
             &Settings { ping_interval: ping_interval(settings.ping_interval, &headers), ..settings.clone() };
         windows.line().update(|lifecycle| {
             *lifecycle = Lifecycle::new(settings, Instant::now());
             lifecycle.record_rtt(start.elapsed());
         });
+
         let pings = connection.ping_pong().expect("ping_pong is called only once");
         let maintenance = Box::new(Maintenance::new(windows.clone(), load.clone(), pings, settings));
         Ok((Opener { sender, windows, load }, Driver { connection, io, maintenance }, control))
     };
-    // Boxed, or its kilobytes would stay in the caller's future for the tunnel's lifetime.
+    // The future is boxed, or its kilobytes would stay in the caller's for the tunnel's lifetime.
     let whole = timeout(HANDSHAKE_TIMEOUT, Box::pin(whole));
     whole.await.map_err(|_| SessionError::HandshakeTimeout(HANDSHAKE_TIMEOUT))?
 }
@@ -94,7 +98,8 @@ fn describe_ends(settings: &Settings, response: &HeaderMap) -> Ends {
     }
 }
 
-/// An agent on a metered line may lengthen the interval, unless the node's operator has shortened it.
+/// Returns the PING interval to use. An agent on a metered line may lengthen it, unless the node's operator has
+/// shortened it.
 fn ping_interval(own: Duration, response: &HeaderMap) -> Duration {
     if own < DEFAULT_PING_INTERVAL {
         return own;
@@ -104,14 +109,16 @@ fn ping_interval(own: Duration, response: &HeaderMap) -> Duration {
     own.max(requested.unwrap_or_default().min(MAX_PING_INTERVAL))
 }
 
+/// Opens the control stream, and returns it with the headers of the response. `id` becomes the connection's ID at both
+/// ends.
 async fn open_control(
     sender: SendRequest<Bytes>,
     id: [u8; 16],
 ) -> Result<(ControlStream, HeaderMap), SessionError> {
     let mut request = Request::new(());
     *request.method_mut() = Method::POST;
-    // No authority (RFC 9113, section 8.3.1). h2 would allocate a header table for it, costing 600 bytes on every
-    // tunnel that never gets a request.
+    // The URI has no authority (RFC 9113, section 8.3.1). h2 would allocate a header table for one, costing 600 bytes
+    // on every tunnel that never gets a request.
     *request.uri_mut() = Uri::try_from(format!("{CONTROL_PATH}?{}", carrier::write_id(id)))
         .expect("digits are valid in a query");
     let (response, send) = sender.ready().await?.clone().send_request(request, false)?;
@@ -132,8 +139,8 @@ impl Opener {
         self.sender.clone().ready().await
     }
 
-    /// Marks a request as waiting for its response head until the guard drops. Call it just before sending, since it may add a
-    /// timestamp. Silence raises suspicion only while a request waits.
+    /// Marks a request as waiting for its response head until the guard drops. Call it just before sending, since it
+    /// may add a timestamp. Silence raises suspicion only while a request waits.
     pub fn wait(&self, request: &mut HeaderMap) -> Waiting {
         if let Some(timestamps) = self.load.timestamps.get() {
             timestamps.write(request, self.windows.now());
@@ -141,32 +148,32 @@ impl Opener {
         self.load.wait()
     }
 
-    /// What the handshake has shown about the two ends.
+    /// Returns what the handshake has shown about the two ends.
     pub(super) fn ends(&self) -> Ends {
         *self.windows.ends.get().expect("the handshake sets it before there is an opener")
     }
 
-    /// The number of requests so far.
+    /// Returns the number of requests so far.
     pub(super) fn requests(&self) -> u64 {
-        self.load.requests().1
+        self.load.requests()
     }
 
-    /// The streams on which something is still to arrive.
+    /// Returns the number of streams on which something is still to arrive.
     pub(super) fn streams(&self) -> usize {
-        self.load.requests().0 + self.windows.open() as usize
+        self.load.waiting() + self.windows.open() as usize
     }
 
-    /// The round-trip time of the last PING, or `None` before the first one is acknowledged.
+    /// Returns the round-trip time of the last PING, or `None` before the first one is acknowledged.
     pub fn round_trip(&self) -> Option<Duration> {
         self.load.round_trip.last()
     }
 
-    /// The sending half of a request that was opened on this tunnel.
+    /// Wraps the sending half of a request that was opened on this tunnel.
     pub fn sender(&self, stream: SendStream<Bytes>) -> Sender {
         Sender::new(stream, self.windows.clone())
     }
 
-    /// The tunnel's receive accounting. Pass each response body to [`Windows::receive`].
+    /// Returns the tunnel's receive accounting. Pass each response body to [`Windows::receive`].
     pub fn windows(&self) -> &Arc<Windows> {
         &self.windows
     }

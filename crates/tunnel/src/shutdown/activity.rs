@@ -15,13 +15,15 @@ use tokio::time::Instant;
 
 /// A long-lived stream is idle if it moves less than [`BUSY_BYTES`] in this time.
 pub(super) const IDLE_AFTER: Duration = Duration::from_secs(5);
-/// More than the heartbeats of ssh, a database pool or a WebSocket add up to.
+/// The bytes that make a stream busy. They are more than the heartbeats of ssh, a database pool or a WebSocket add up
+/// to.
 const BUSY_BYTES: usize = 512;
 
 tokio::task_local! {
     pub(super) static CURRENT: Arc<Activity>;
 }
 
+/// What a shutdown needs to know about one stream.
 #[derive(Default)]
 pub(super) struct Activity {
     /// This is set only for a long-lived stream. A request is busy until it ends.
@@ -35,16 +37,18 @@ pub(super) struct Activity {
 /// Marks a stream as unanswered until it is dropped.
 struct Unanswered(Arc<Activity>);
 
+/// The recent traffic of a long-lived stream.
 struct Traffic {
     busy_at: Instant,
     counted_since: Instant,
     bytes: usize,
-    /// By [`Half`]. A transfer to a slow reader can go for long without progress.
+    /// Whether data waits in each [`Half`]. That counts as busy, because a transfer to a slow reader can go for long
+    /// without progress.
     has_backlog: [bool; 2],
 }
 
 #[derive(Clone, Copy)]
-pub(crate) enum Half {
+pub(super) enum Half {
     Send,
     Receive,
 }
@@ -54,10 +58,13 @@ impl Activity {
         self.traffic.get().is_some()
     }
 
-    /// `None` while it has work in progress.
+    /// Returns the time since the stream was last busy, or `None` while it has work in progress.
     pub(super) fn quiet_for(&self) -> Option<Duration> {
         let traffic = self.traffic.get()?.lock();
-        (!traffic.has_backlog.contains(&true)).then(|| traffic.busy_at.elapsed())
+        if traffic.has_backlog.contains(&true) {
+            return None;
+        }
+        Some(traffic.busy_at.elapsed())
     }
 
     pub(super) fn is_unanswered(&self) -> bool {
@@ -122,8 +129,23 @@ pub fn mark_if_subscription(method: &Method, response: &HeaderMap) {
     }
 }
 
+/// Records that the current task's stream has got window for `bytes`.
+pub(crate) fn record_sent(bytes: usize) {
+    record(Half::Send, bytes, false);
+}
+
+/// Records that the current task's stream has data to send, but has to wait.
+pub(crate) fn record_send_blocked() {
+    record(Half::Send, 0, true);
+}
+
+/// Records a read of the current task's stream. The bytes wait to be passed on until the next read.
+pub(crate) fn record_received(bytes: usize) {
+    record(Half::Receive, bytes, bytes > 0);
+}
+
 /// Records a poll of one half: the bytes that it moved, and whether data now waits to be passed on.
-pub(crate) fn record(half: Half, bytes: usize, has_backlog: bool) {
+pub(super) fn record(half: Half, bytes: usize, has_backlog: bool) {
     let _ = CURRENT.try_with(|activity| {
         let Some(mut traffic) = activity.traffic.get().map(Mutex::lock) else { return };
         traffic.has_backlog[half as usize] = has_backlog;

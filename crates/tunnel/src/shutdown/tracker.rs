@@ -14,14 +14,15 @@ use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, CURRENT, IDLE_AFTER};
 
-/// Each round waits for the streams that began during the one before. Under steady traffic there always are some.
+/// The maximum rounds of waiting. Each waits for the streams that began during the one before, and under steady traffic
+/// there always are some.
 const MAX_ROUNDS: usize = 3;
 /// The end of the grace period that is kept for the last requests to finish.
 const RESERVE: Duration = Duration::from_secs(3);
-/// Replaces [`IDLE_AFTER`] once nothing new is accepted, because that wait is an outage.
+/// The time that replaces [`IDLE_AFTER`] once nothing new is accepted. It is shorter, because that wait is an outage.
 const FINAL_IDLE_AFTER: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Enough that threads rarely share one.
+/// The number of stream lists, which is enough that threads rarely share one.
 const SHARDS: usize = 32;
 
 /// The open streams of a node or an agent.
@@ -30,11 +31,11 @@ pub struct StreamTracker {
     shards: Box<[Shard; SHARDS]>,
 }
 
-/// Aligned to have a cache line of its own.
+/// The streams of some threads. It is aligned to have a cache line of its own.
 #[derive(Default)]
 #[repr(align(128))]
 struct Shard {
-    /// Those that have ended are removed when it is full.
+    /// The streams, of which those that have ended are removed when the list is full.
     streams: Mutex<Vec<Weak<Activity>>>,
     abort: CancellationToken,
 }
@@ -114,6 +115,7 @@ impl StreamTracker {
         self.shards.iter().flat_map(|shard| shard.streams.lock().clone()).collect()
     }
 
+    /// Adds a stream to the current thread's shard.
     fn register(&self) -> (Arc<Activity>, &Shard) {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static SHARD: usize = THREADS.fetch_add(1, Relaxed) % SHARDS);

@@ -19,11 +19,13 @@ pub struct RecvBody {
 }
 
 impl RecvBody {
-    /// The body of a message whose `content-length`, if any, is `length`.
+    /// Creates the body of a message whose `content-length`, if any, is `length`.
     pub fn new(mut stream: Receiver, length: Option<u64>) -> Self {
         let progress = Arc::<Progress>::default();
         stream.set_length(length.unwrap_or_default());
-        stream.transfer().inspect(|transfer| progress.follow(transfer));
+        if let Some(transfer) = stream.transfer() {
+            progress.follow(transfer);
+        }
         RecvBody { stream, data_done: false, length, progress }
     }
 
@@ -50,7 +52,9 @@ impl Body for RecvBody {
             match ready!(self.stream.poll_data(cx)) {
                 Some(Ok(data)) => {
                     self.progress.count(data.len());
-                    self.stream.transfer().inspect(|transfer| self.progress.follow(transfer));
+                    if let Some(transfer) = self.stream.transfer() {
+                        self.progress.follow(transfer);
+                    }
                     if let Some(left) = self.length.as_mut() {
                         // The receiver refuses a body that is longer than its content-length (RFC 9113, section 8.1.1).
                         *left = left.saturating_sub(data.len() as u64);

@@ -1,5 +1,5 @@
-//! Holds the end of a request body that began before an outage. With that end, the service could complete a write that the
-//! node has retried or canceled meanwhile.
+//! The hold on the end of a request body that began before an outage. With that end, the service could complete a write
+//! that the node has retried or canceled meanwhile.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,10 +17,12 @@ use crate::liveness::line::Line;
 /// A chunk, or `None` for the end of the data.
 type End = Result<Option<Bytes>, h2::Error>;
 
+/// The state of one request body that is still arriving.
 pub(super) struct BodyHold {
     since: Instant,
     /// What is left of the `Content-Length`. The receiver counts only the bodies that h2 does not.
     remaining: Option<u64>,
+    /// The wait for a possible reset, which then yields the held end.
     held: Option<Pin<Box<dyn Future<Output = End> + Send + Sync>>>,
 }
 
@@ -29,13 +31,13 @@ impl BodyHold {
         BodyHold { since: now, remaining: length, held: None }
     }
 
-    /// Counts a chunk, and returns whether it completes the body. `has_ended` decides if that has no length.
+    /// Counts a chunk, and returns whether it completes the body. For a body without a length, `has_ended` decides.
     pub(super) fn is_last(&mut self, chunk: &[u8], has_ended: impl FnOnce() -> bool) -> bool {
         self.remaining = self.remaining.map(|left| left.saturating_sub(chunk.len() as u64));
         self.remaining.map_or_else(has_ended, |left| left == 0)
     }
 
-    /// Whether the line that carries the body has been silent since that began.
+    /// Returns whether the line that carries the body has had a silence since the body began.
     pub(super) fn has_met_outage(&self, line: &Line) -> bool {
         line.is_suspended() || line.silence_end() >= self.since + SILENCE
     }

@@ -18,7 +18,7 @@ use crate::shutdown::activity;
 /// An h2 stream read and written as bytes. It supports half-close: shutting down the write side sends END_STREAM, and
 /// reading continues. Dropping it before that resets the stream.
 pub struct TunnelStream {
-    /// Shared with the futures returned by [`TunnelStream::reset`].
+    /// The sending half, which the futures returned by [`TunnelStream::reset`] share.
     send: Arc<Mutex<Sender>>,
     recv: Receiver,
     unread: Bytes,
@@ -92,7 +92,7 @@ impl AsyncWrite for TunnelStream {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.finished {
-            // Set even if `finish` fails: the stream has then ended and needs no reset.
+            // The flag is set even if `finish` fails, because the stream has then ended and needs no reset.
             self.finished = true;
             self.send.lock().finish()?;
         }

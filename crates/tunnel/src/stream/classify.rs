@@ -6,25 +6,27 @@ use http::HeaderMap;
 use piko_wire::failure::AgentFailure;
 use piko_wire::headers::ERROR;
 
-/// An unregistered error code. A node that does not know it treats it as an ordinary reset (RFC 9113, section 7).
+/// The first of three unregistered error codes. A node that does not know them treats them as ordinary resets (RFC
+/// 9113, section 7).
 const TIMEOUT: u32 = 0x7069_6b6f;
 const OVERLOAD: u32 = TIMEOUT + 1;
 const TUNNEL_LOST: u32 = TIMEOUT + 2;
 
-/// Reset code sent to a peer node when the response timed out. The peer, which has the agent, records the timeout
-/// against the service. Its own timeout may be longer, and it could not otherwise tell this from a client disconnect.
+/// Returns the reset code for a peer node when the response has timed out. The peer, which has the agent, records the
+/// timeout against the service. Its own timeout may be longer, and it could not otherwise tell this from a client
+/// disconnect.
 pub fn timeout_reason() -> Reason {
     Reason::from(TIMEOUT)
 }
 
-/// Reset code sent to a peer node when the agents' tunnels are at their request limit. The request was not started, and
-/// the peer can report the overload to its client.
+/// Returns the reset code for a peer node when the agents' tunnels are at their request limit. The request was not
+/// started, and the peer can report the overload to its client.
 pub fn overload_reason() -> Reason {
     Reason::from(OVERLOAD)
 }
 
-/// Reset code sent to a peer node when the agent's tunnel failed before the response started. The service may have
-/// processed the request, as when a local tunnel fails.
+/// Returns the reset code for a peer node when the agent's tunnel has failed before the response started. The service
+/// may have processed the request, as when a local tunnel fails.
 pub fn tunnel_lost_reason() -> Reason {
     Reason::from(TUNNEL_LOST)
 }

@@ -12,21 +12,23 @@ use crate::limits::TRANSFER;
 /// What a message's head says about the size of its body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Length {
+    /// The head declares no length.
     Unknown,
-    /// h2 checks it, so the body cannot move.
+    /// h2 checks the length, so the body cannot move.
     Pinned,
-    /// The bytes still to come.
+    /// This many bytes are still to come.
     Remaining(u64),
-    /// The body does not match it.
+    /// The body does not match its length, or is truncated.
     Violated,
 }
 
 impl Windows {
     /// Lets the body of this head move if it is large. Call it last before sending a head that a body follows.
     pub fn allow_move(&self, headers: &mut HeaderMap) {
-        let has_digits =
+        // Counting the digits spares most messages the parsing.
+        let may_be_large =
             headers.get(CONTENT_LENGTH).is_some_and(|value| value.len() > TRANSFER.ilog10() as usize);
-        if has_digits
+        if may_be_large
             && self.can_move()
             && matches!(content_length(headers), Ok(Some(length)) if length > TRANSFER.into())
         {
@@ -36,7 +38,7 @@ impl Windows {
 }
 
 impl Length {
-    /// Undoes [`Windows::allow_move`].
+    /// Undoes [`Windows::allow_move`], and returns the length that the receiver has to check.
     pub(super) fn take(headers: &mut HeaderMap, windows: &Windows) -> Length {
         if !windows.can_move() {
             // An earlier release passes the header on from a client or a service.
@@ -53,17 +55,27 @@ impl Length {
         content_length(headers).ok().flatten().map_or(Length::Violated, Length::Remaining)
     }
 
-    /// Counts a chunk, or with `None` the end of the body. Returns false if that contradicts the length.
-    pub(super) fn admits(&mut self, chunk: Option<usize>) -> bool {
+    /// Counts a chunk of the body.
+    pub(super) fn count(&mut self, bytes: usize) {
         if let Length::Remaining(left) = *self {
-            let left = chunk.map_or((left == 0).then_some(0), |bytes| left.checked_sub(bytes as u64));
-            *self = left.map_or(Length::Violated, Length::Remaining);
+            *self = left.checked_sub(bytes as u64).map_or(Length::Violated, Length::Remaining);
         }
-        *self != Length::Violated
+    }
+
+    /// Records the end of the body.
+    pub(super) fn end(&mut self) {
+        if !self.allows_end() {
+            *self = Length::Violated;
+        }
+    }
+
+    /// Returns whether the body would be complete if it ended here.
+    pub(super) fn allows_end(self) -> bool {
+        matches!(self, Length::Unknown | Length::Pinned | Length::Remaining(0))
     }
 }
 
-/// Keeps the order of the headers.
+/// Renames a header without changing the order of the headers.
 fn rename(headers: &mut HeaderMap, from: &HeaderName, to: &HeaderName) {
     let all = std::mem::take(headers).into_iter();
     headers.extend(

@@ -1,4 +1,4 @@
-//! Idle timeout that restarts on progress, so that a long upload does not count as a slow response.
+//! An idle timeout that restarts on progress, so that a long upload does not count as a slow response.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,12 +10,12 @@ use tokio::time::{Instant, timeout_at};
 use super::timeout::ResponseTimeout;
 use crate::flow::transfer::Transfer;
 
-/// The time a message last made progress. Updated by the task that transfers it, and read by the task that awaits the
-/// response.
+/// The time at which a message last made progress. The task that transfers the message updates it, and the task that
+/// awaits the response reads it.
 #[derive(Debug)]
 pub struct Progress {
     start: Instant,
-    /// Milliseconds from `start` to the last progress.
+    /// The milliseconds from `start` to the last progress.
     moved: AtomicU64,
     bytes: AtomicU64,
     transfer: OnceLock<Arc<Transfer>>,
@@ -49,7 +49,7 @@ impl Progress {
         self.transfer.get_or_init(|| transfer.clone());
     }
 
-    /// The total bytes counted.
+    /// Returns the total bytes counted.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
     }
@@ -64,9 +64,14 @@ impl Progress {
                 // There was progress since the timer was set, so rearm it. This way progress costs only an atomic
                 // store.
                 Err(_) if self.deadline(limit) > Instant::now() => {}
+                // A transfer gets more time if it was the line that held it up. Anything else has timed out.
                 Err(_) => tokio::select! {
                     done = &mut work => return Some(done),
-                    () = Box::pin(self.transfer.get()?.idle(limit)) => (self.deadline(limit) > Instant::now()).then_some(())?,
+                    () = Box::pin(self.transfer.get()?.idle(limit)) => {
+                        if self.deadline(limit) <= Instant::now() {
+                            return None;
+                        }
+                    }
                 },
             }
         }

@@ -18,10 +18,10 @@ use tokio::sync::oneshot;
 use super::body_hold::BodyHold;
 use super::length::Length;
 use crate::flow::recv_buffer::RecvBuffer;
-use crate::flow::transfer::{Carrier, Listed, Transfer};
+use crate::flow::transfer::{Carrier, Direction, Listed, Transfer};
 use crate::flow::windows::{Registered, Slot, Windows};
 use crate::limits::TRANSFER;
-use crate::shutdown::activity::{self, Half};
+use crate::shutdown::activity;
 
 /// The receiving half of a stream, created by [`Windows::receive`]. A node gets the tunnel's `Windows` from its
 /// [`Opener`](crate::session::node::Opener); an agent gets a receiver with each
@@ -45,15 +45,16 @@ pub struct Receiver {
     windows: Arc<Windows>,
     /// The chunk that arrived together with the head.
     first: Option<Bytes>,
-    /// Bytes returned to the reader whose window has not been released.
+    /// The bytes returned to the reader whose window has not been released.
     unreleased: usize,
     length: Length,
-    /// Bytes read before it became a transfer.
+    /// The bytes read before the stream became a transfer.
     read: u32,
     bulk: Option<Box<Bulk>>,
     hold: Option<Box<BodyHold>>,
 }
 
+/// The state of a stream that has become a transfer.
 #[derive(Debug)]
 struct Bulk {
     transfer: Listed,
@@ -83,7 +84,7 @@ pub enum ReceiveError {
 }
 
 impl ReceiveError {
-    /// The HTTP/2 error code, if there is one.
+    /// Returns the HTTP/2 error code, if there is one.
     pub fn reason(&self) -> Option<Reason> {
         match self {
             ReceiveError::Stalled => Some(Reason::ENHANCE_YOUR_CALM),
@@ -91,7 +92,7 @@ impl ReceiveError {
         }
     }
 
-    /// The error code to reset the stream with.
+    /// Returns the error code to reset the stream with.
     pub fn reset_reason(&self) -> Reason {
         match self {
             ReceiveError::Stalled => Reason::ENHANCE_YOUR_CALM,
@@ -99,14 +100,14 @@ impl ReceiveError {
         }
     }
 
-    /// Whether the stream was evicted locally, rather than ended by the peer.
+    /// Returns whether the stream was evicted locally, rather than ended by the peer.
     pub fn is_stalled(&self) -> bool {
         matches!(self, ReceiveError::Stalled)
     }
 }
 
 impl Windows {
-    /// Like [`Windows::receive`], for a body that may move to a bulk lane.
+    /// Wraps a stream like [`Windows::receive`], for a body that may move to a bulk lane.
     pub fn receive_message(self: &Arc<Self>, headers: &mut HeaderMap, stream: RecvStream) -> Receiver {
         if stream.is_end_stream() {
             return self.receiver(Source::Complete(stream), None);
@@ -117,7 +118,7 @@ impl Windows {
         receiver
     }
 
-    /// Like [`Windows::receive_message`], with a [`BodyHold`] for a body that is still arriving.
+    /// Wraps a stream like [`Windows::receive_message`], with a [`BodyHold`] for a body that is still arriving.
     pub(crate) fn receive_request(
         self: &Arc<Self>,
         head: &mut Parts,
@@ -158,7 +159,8 @@ impl Windows {
         if stream.is_end_stream() {
             return self.receiver(Source::Complete(stream), first);
         }
-        self.receiver(Source::Streaming(self.register(stream, first.as_ref().map_or(0, Bytes::len))), first)
+        let registered = self.register(stream, first.as_ref().map_or(0, Bytes::len));
+        self.receiver(Source::Streaming(registered), first)
     }
 }
 
@@ -168,7 +170,7 @@ impl Receiver {
         poll_fn(|cx| self.poll_data(cx)).await
     }
 
-    /// [`Receiver::data`] for callers that poll.
+    /// Polls for the next chunk, which [`Receiver::data`] awaits.
     pub fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
         if let Some(hold) = &mut self.hold
             && let Some(end) = ready!(hold.poll_release(cx))
@@ -180,34 +182,48 @@ impl Receiver {
             }
             return Poll::Ready(end?.map(Ok));
         }
+
         let mut chunk = ready!(self.poll_source(cx)).transpose()?;
         while chunk.is_none() && ready!(self.poll_move(cx))? {
             chunk = ready!(self.poll_source(cx)).transpose()?;
         }
-        if !self.length.admits(chunk.as_ref().map(Bytes::len)) {
+        match &chunk {
+            Some(chunk) => self.length.count(chunk.len()),
+            None => self.length.end(),
+        }
+        if self.length == Length::Violated {
             return Poll::Ready(Some(Err(h2::Error::from(Reason::PROTOCOL_ERROR).into())));
         }
-        if let (Some(mut hold), Source::Streaming(source)) = (self.hold.take(), &self.source) {
-            if chunk.as_ref().is_some_and(|chunk| !hold.is_last(chunk, || self.is_end_stream())) {
+
+        // If an outage has split a request body, its last chunk or its end is held back.
+        if let Some(mut hold) = self.hold.take()
+            && let Source::Streaming(source) = &self.source
+        {
+            let is_last = match &chunk {
+                Some(chunk) => hold.is_last(chunk, || self.is_end_stream()),
+                None => true,
+            };
+            if !is_last {
                 self.hold = Some(hold);
             } else if hold.has_met_outage(source.windows.line()) {
-                self.hold.insert(hold).hold(chunk, self.windows.clone());
+                hold.hold(chunk, self.windows.clone());
+                self.hold = Some(hold);
                 return self.poll_data(cx);
             }
         }
         Poll::Ready(chunk.map(Ok))
     }
 
-    /// The transfer, once enough has been read for one.
+    /// Returns the transfer, once enough has been read for one.
     pub(super) fn transfer(&self) -> Option<&Arc<Transfer>> {
-        self.bulk.as_ref().map(|bulk| &bulk.transfer.0)
+        self.bulk.as_ref().map(|bulk| &*bulk.transfer)
     }
 
     /// At the end of the data, switches to the carrier if the sender has. Returns whether it did.
     fn poll_move(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ReceiveError>> {
         let Some(bulk) = &mut self.bulk else { return Poll::Ready(Ok(false)) };
         let Source::Streaming(source) = &mut self.source else { return Poll::Ready(Ok(false)) };
-        if let Carrier::Receive(carrier) = bulk.transfer.0.take_carrier() {
+        if let Carrier::Receive(carrier) = bulk.transfer.take_carrier() {
             // Trailers are what has ended the data, so there is nothing to wait for.
             match source.slot.stream().as_mut().ok_or(ReceiveError::Stalled)?.poll_trailers(cx)? {
                 Poll::Ready(Some(trailers)) if trailers.contains_key(MOVED) => bulk.moving = Some(carrier),
@@ -215,6 +231,7 @@ impl Receiver {
                 Poll::Pending => self.length = Length::Violated,
             }
         }
+
         let Some(moving) = &mut bulk.moving else { return Poll::Ready(Ok(false)) };
         let carrier = ready!(std::pin::Pin::new(moving).poll(cx));
         bulk.moving = None;
@@ -225,15 +242,16 @@ impl Receiver {
         };
         source.slot.continue_in(&carrier);
         *source = carrier;
-        bulk.transfer.0.complete_move();
+        bulk.transfer.complete_move();
         Poll::Ready(Ok(true))
     }
 
+    /// Records a read, which restarts the stall timeout and may make the stream a transfer.
     fn count(&mut self, bytes: usize) {
         let Source::Streaming(Registered { windows, slot, .. }) = &self.source else { return };
         slot.touch(windows.now());
         if let Some(bulk) = &self.bulk {
-            return bulk.transfer.0.count(bytes, windows);
+            return bulk.transfer.count(bytes, windows);
         }
         self.read += bytes as u32;
         self.set_length(self.read.into());
@@ -242,17 +260,19 @@ impl Receiver {
     /// Makes this a transfer if a message of at least `length` bytes is one.
     pub(super) fn set_length(&mut self, length: u64) {
         if length >= TRANSFER.into()
-            && let (None, Source::Streaming(Registered { windows, id, .. })) = (&self.bulk, &self.source)
+            && self.bulk.is_none()
+            && let Source::Streaming(Registered { windows, id, .. }) = &self.source
         {
-            let transfer = windows.transfer(*id, false, self.read);
-            transfer.0.set_length(length);
+            let transfer = windows.transfer(*id, Direction::Receive, self.read);
+            transfer.set_length(length);
             if self.length == Length::Pinned {
-                transfer.0.offer(Carrier::Closed);
+                transfer.offer(Carrier::Closed);
             }
             self.bulk = Some(Box::new(Bulk { transfer, moving: None, trailers: None }));
         }
     }
 
+    /// Releases the previous chunk's window, and polls the current stream for the next chunk.
     fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, ReceiveError>>> {
         let unreleased = std::mem::take(&mut self.unreleased);
         let first = self.first.take();
@@ -260,7 +280,7 @@ impl Receiver {
             Source::Complete(stream) => {
                 if unreleased > 0 {
                     self.windows.count_consumed(unreleased);
-                    // Fails only when releasing more than is held.
+                    // This fails only when releasing more than is held.
                     let _ = stream.flow_control().release_capacity(unreleased);
                 }
                 first.map_or_else(|| stream.poll_data(cx), |first| Poll::Ready(Some(Ok(first))))
@@ -287,16 +307,16 @@ impl Receiver {
             self.unreleased = data.len();
             self.count(data.len());
         }
-        activity::record(Half::Receive, self.unreleased, self.unreleased > 0);
+        activity::record_received(self.unreleased);
         polled
     }
 
-    /// The trailers, after the last chunk. Returns `Ok(None)` if there are none.
+    /// Returns the trailers after the last chunk, or `Ok(None)` if there are none.
     pub async fn trailers(&mut self) -> Result<Option<HeaderMap>, ReceiveError> {
         poll_fn(|cx| self.poll_trailers(cx)).await
     }
 
-    /// See [`Receiver::trailers`]. Waits until all chunks have been taken.
+    /// Polls for the trailers, which are ready once all chunks have been taken.
     pub fn poll_trailers(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<HeaderMap>, ReceiveError>> {
         if let Some(trailers) = self.bulk.as_mut().and_then(|bulk| bulk.trailers.take()) {
             return Poll::Ready(Ok(Some(trailers)));
@@ -310,11 +330,12 @@ impl Receiver {
         }
     }
 
-    /// Whether everything has been read, including trailers. False for a truncated stream: the next read fails.
+    /// Returns whether everything has been read, including trailers. It is false for a truncated stream, whose next
+    /// read fails.
     pub fn is_end_stream(&self) -> bool {
         self.first.is_none()
             && self.hold.is_none()
-            && { self.length }.admits(None)
+            && self.length.allows_end()
             && self.bulk.as_ref().is_none_or(|bulk| bulk.moving.is_none() && bulk.trailers.is_none())
             && match &self.source {
                 Source::Complete(stream) => stream.is_end_stream(),
@@ -324,7 +345,7 @@ impl Receiver {
             }
     }
 
-    /// The connection of this stream, for sending in the opposite direction.
+    /// Returns the connection of this stream, for sending in the opposite direction.
     pub fn windows(&self) -> &Arc<Windows> {
         &self.windows
     }
@@ -354,12 +375,12 @@ impl Drop for Receiver {
     }
 }
 
-/// Eviction notification from [`Receiver::stalled`]. Supports one waiting task at a time.
+/// The notification of an eviction, from [`Receiver::stalled`]. It supports one waiting task at a time.
 #[derive(Debug, Default)]
 pub struct StallWatch(Option<Arc<Slot>>);
 
 impl StallWatch {
-    /// Waits until the stream is evicted, which may never happen. Cancel safe.
+    /// Waits until the stream is evicted, which may never happen. It is cancel safe.
     pub async fn wait(&self) {
         match &self.0 {
             Some(slot) => poll_fn(|cx| slot.poll_evicted(cx)).await,

@@ -15,20 +15,22 @@ use piko_wire::headers::MOVED;
 use tokio::time::sleep;
 
 use crate::flow::frame_size;
-use crate::flow::transfer::{Carrier, Listed, Transfer};
+use crate::flow::transfer::{Carrier, Direction, Listed, Transfer};
 use crate::flow::windows::Windows;
 use crate::limits::{FLUSH_DELAY, SMALL_FRAME, TRANSFER};
-use crate::shutdown::activity::{self, Half};
+use crate::shutdown::activity;
 
 /// Sends a message's body and trailers. A [`Receiver`](super::receive::Receiver) reads them at the other end.
 pub struct Sender {
     stream: SendStream<Bytes>,
+    /// The connection that the stream currently runs on, or `None` if it is unmetered.
     windows: Option<Arc<Windows>>,
-    /// Bytes sent before it became a transfer.
+    /// The bytes sent before the stream became a transfer.
     sent: u32,
     bulk: Option<Box<Bulk>>,
 }
 
+/// The state of a stream that has become a transfer.
 struct Bulk {
     transfer: Listed,
     frame_size: usize,
@@ -64,19 +66,22 @@ impl Sender {
         Sender { windows: Some(windows), ..Sender::unmetered(stream) }
     }
 
-    /// Wraps a stream that only the peer's settings limit. For single messages, and for connections that are not tunnels.
+    /// Wraps a stream that only the peer's settings limit. Use it for single messages, and for connections that are not
+    /// tunnels.
     pub fn unmetered(stream: SendStream<Bytes>) -> Sender {
         Sender { stream, windows: None, sent: 0, bulk: None }
     }
 
-    /// Makes this a transfer before its size does, and returns that. `None` if it is unmetered.
+    /// Makes the stream a transfer before its size does, and returns that transfer. Returns `None` if the stream is
+    /// unmetered.
     pub fn transfer(&mut self) -> Option<Arc<Transfer>> {
         let windows = self.windows.as_ref()?;
         let start = || {
-            let transfer = windows.transfer(self.stream.stream_id(), true, self.sent);
+            let transfer = windows.transfer(self.stream.stream_id(), Direction::Send, self.sent);
             Box::new(Bulk { transfer, frame_size: SMALL_FRAME, origin: None })
         };
-        Some(self.bulk.get_or_insert_with(start).transfer.0.clone())
+        let bulk = self.bulk.get_or_insert_with(start);
+        Some(Arc::clone(&bulk.transfer))
     }
 
     /// Sends a whole body, including trailers.
@@ -136,7 +141,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Sends as much of a non-empty chunk as the window allows, and returns that length. Cancel safe.
+    /// Sends as much of a non-empty chunk as the window allows, and returns that length. It is cancel safe.
     pub async fn write(&mut self, data: Bytes) -> Result<usize, SendError> {
         let granted = poll_fn(|cx| self.poll_window(cx, data.len())).await?;
         self.queue(data.slice(..granted), false)?;
@@ -162,13 +167,13 @@ impl Sender {
         }
     }
 
-    /// Ready when the peer has reset the stream or the tunnel has failed.
+    /// Polls until the peer has reset the stream or the tunnel has failed.
     pub(crate) fn poll_reset(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.stream.poll_reset(cx).map(drop)
     }
 
-    /// Polls for window and returns how many of the `wanted` bytes may be queued, at least one. Never ready if `wanted`
-    /// is 0.
+    /// Polls for window and returns how many of the `wanted` bytes may be queued, at least one. It is never ready if
+    /// `wanted` is 0.
     pub(crate) fn poll_window(
         &mut self,
         cx: &mut Context<'_>,
@@ -179,39 +184,41 @@ impl Sender {
         // h2 reports each grant once. If a grant has shrunk to zero, the next iteration waits.
         loop {
             let Poll::Ready(capacity) = self.stream.poll_capacity(cx) else {
-                activity::record(Half::Send, 0, true);
+                activity::record_send_blocked();
                 return Poll::Pending;
             };
             let granted = capacity.ok_or(SendError::Closed)??.min(wanted);
             if granted > 0 {
-                activity::record(Half::Send, granted, false);
+                activity::record_sent(granted);
                 return Poll::Ready(Ok(granted));
             }
         }
     }
 
-    /// Keeps a transfer's queue in h2 short, so that it can soon move, and moves it once it has a carrier. Returns how many
-    /// of the `wanted` bytes it may add.
+    /// Keeps a transfer's queue in h2 short, so that it can soon move, and moves it once it has a carrier. Returns how
+    /// many of the `wanted` bytes it may add.
     fn poll_pace(&mut self, cx: &mut Context<'_>, wanted: usize) -> Poll<Result<usize, SendError>> {
         if self.bulk.is_none() && wanted.saturating_add(self.sent as usize) >= TRANSFER as usize {
             self.transfer();
         }
         let Some(bulk) = &mut self.bulk else { return Poll::Ready(Ok(wanted)) };
         let Some(windows) = &mut self.windows else { return Poll::Ready(Ok(wanted)) };
-        if let Carrier::Send(mut carrier, lane) = bulk.transfer.0.take_carrier()
+
+        if let Carrier::Send(mut carrier, lane) = bulk.transfer.take_carrier()
             && carrier.poll_reset(cx).is_pending()
         {
             self.stream.send_trailers(HeaderMap::from_iter([(MOVED, 1.into())]))?;
             let left = std::mem::replace(&mut self.stream, carrier);
             bulk.origin.get_or_insert(left);
             *windows = lane;
-            bulk.transfer.0.complete_move();
+            bulk.transfer.complete_move();
         }
+
         let (frame_size, max) = windows.frame_size().of_transfer();
         bulk.frame_size = frame_size;
         // After a reset, the poll for window returns the error.
-        if bulk.transfer.0.poll_queued(cx, max).is_pending() && self.stream.poll_reset(cx).is_pending() {
-            activity::record(Half::Send, 0, true);
+        if bulk.transfer.poll_queued(cx, max).is_pending() && self.stream.poll_reset(cx).is_pending() {
+            activity::record_send_blocked();
             return Poll::Pending;
         }
         Poll::Ready(Ok(wanted.min(max)))
@@ -227,8 +234,8 @@ impl Sender {
                 windows.frame_size().of(data.len())
             }
             (Some(bulk), Some(windows)) => {
-                bulk.transfer.0.count(data.len(), windows);
-                data = bulk.transfer.0.queue(data, windows);
+                bulk.transfer.count(data.len(), windows);
+                data = bulk.transfer.queue(data, windows);
                 bulk.frame_size
             }
         };

@@ -10,17 +10,18 @@ use piko_wire::{grpc, headers};
 pub const DEFAULT_SERVICE_TIMEOUT: Duration = Duration::from_secs(600);
 /// The time that a TCP service has to accept a connection by default.
 pub const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest gRPC deadline enforced here. Longer ones are effectively unlimited and are left to the client and service.
+/// The longest gRPC deadline enforced here. Longer ones are effectively unlimited and are left to the client and
+/// service.
 const MAX_DEADLINE: Duration = Duration::from_secs(24 * 3600);
 
 /// How long to wait for a response head.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ResponseTimeout {
-    /// No timeout. For event streams and gRPC calls without a deadline.
+    /// There is no timeout, as for event streams and gRPC calls without a deadline.
     Unlimited,
-    /// Measured from the last request byte transferred.
+    /// The timeout runs from the last request byte transferred.
     Idle(Duration),
-    /// Measured from the request head, regardless of body progress. This is a gRPC call's own deadline.
+    /// The timeout runs from the request head, regardless of body progress. This is a gRPC call's own deadline.
     Deadline(Duration),
 }
 
@@ -31,8 +32,8 @@ pub fn with(headers: &HeaderMap, configured: Option<Duration>) -> ResponseTimeou
         return deadline.map_or(ResponseTimeout::Unlimited, ResponseTimeout::Deadline);
     }
     let mut accepted = headers.get_all(header::ACCEPT).into_iter();
-    let events = accepted.any(|value| headers::has_token(value, "text/event-stream"));
-    if events {
+    let is_event_stream = accepted.any(|value| headers::has_token(value, "text/event-stream"));
+    if is_event_stream {
         return ResponseTimeout::Unlimited;
     }
     configured.map_or(ResponseTimeout::Unlimited, ResponseTimeout::Idle)

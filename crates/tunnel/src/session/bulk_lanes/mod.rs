@@ -1,9 +1,10 @@
 //! Bulk lanes: further connections of a tunnel or peer link, to which the node moves transfers that delay other streams.
 //!
-//! Streams on one TCP connection share its queues, its congestion window and the wait for each lost packet. Which stream
-//! will be large is not known when it opens, so all start on the tunnel, and small ones never leave it.
+//! Streams on one TCP connection share its queues, its congestion window and the wait for each lost packet. Which
+//! stream will be large is not known when it opens, so all start on the tunnel, and small ones never leave it.
 //!
-//! Transfers share one lane at first. A lane that cannot fill the line passes some of them on to others.
+//! Transfers share one lane at first (`relief.rs`). A lane that cannot fill the line passes some of them on to others
+//! (`split.rs`).
 
 mod relief;
 mod split;
@@ -22,7 +23,7 @@ use super::node::Opener;
 use crate::flow::transfer::Transfer;
 use crate::limits::MAX_BULK_LANES;
 
-/// Minimum time between two samples of a connection's transfers.
+/// The minimum time between two samples of a connection's transfers.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 /// How long transfers wait for a new lane before they make do with the open ones.
 const LANE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,17 +32,20 @@ const LANE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Default)]
 pub struct BulkLanes {
     lanes: Mutex<Vec<Lane>>,
+    /// The number of lanes that there should be, or 0 once the dialer has read it.
     wanted: AtomicUsize,
+    /// Wakes the task that waits in [`BulkLanes::wanted`].
     dialer: AtomicWaker,
 }
 
 struct Lane {
     opener: Opener,
-    /// Has a clone for this entry, for its [`BulkLane`], and for each transfer that has used the lane.
+    /// A reference count, with a clone for this entry, for its [`BulkLane`], and for each transfer that has used the
+    /// lane.
     users: Arc<()>,
     /// The transfers that were sent here. Some may have ended or moved on.
     transfers: Vec<Weak<Transfer>>,
-    /// The new lanes for which it waits, to pass transfers on to them.
+    /// The number of new lanes for which this one waits, to pass transfers on to them.
     missing_lanes: usize,
 }
 
@@ -64,7 +68,7 @@ impl Lane {
         self.is_healthy() && self.active_transfers().is_empty()
     }
 
-    /// The transfers that compete for this lane, or are on their way to it.
+    /// Returns the transfers that compete for this lane, or are on their way to it.
     fn active_transfers(&self) -> Vec<Arc<Transfer>> {
         let is_here = |transfer: &Transfer| {
             transfer.lanes.lock().last().is_some_and(|users| Arc::ptr_eq(users, &self.users))
@@ -98,12 +102,12 @@ impl Lane {
 }
 
 impl BulkLanes {
-    /// The number of lanes.
+    /// Returns the number of lanes.
     pub fn count(&self) -> usize {
         self.lanes.lock().len()
     }
 
-    /// Returns `None` at [`MAX_BULK_LANES`].
+    /// Registers a lane. Returns `None` if there are [`MAX_BULK_LANES`] already.
     pub fn add(&self, opener: Opener) -> Option<BulkLane> {
         let mut lanes = self.lanes.lock();
         if lanes.len() >= MAX_BULK_LANES {
@@ -126,11 +130,13 @@ impl BulkLanes {
 
     /// Removes the lane if it has no transfer, and returns whether it did.
     pub fn remove_if_unused(&self, lane: &BulkLane) -> bool {
+        // Two references belong to the entry and to its `BulkLane`.
         let is_unused = |other: &mut Lane| other.is(lane) && Arc::strong_count(&other.users) <= 2;
         self.lanes.lock().extract_if(.., is_unused).count() > 0
     }
 
-    /// Waits until lanes are missing, and returns how many there should be. For one task. Cancel safe.
+    /// Waits until lanes are missing, and returns how many there should be. Only one task may call it. It is cancel
+    /// safe.
     pub fn wanted(&self) -> impl Future<Output = usize> {
         poll_fn(|cx| {
             self.dialer.register(cx.waker());

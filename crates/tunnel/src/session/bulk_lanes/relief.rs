@@ -41,13 +41,14 @@ impl BulkLanes {
     pub async fn relieve(&self, connection: &Opener) -> Infallible {
         while connection.windows().can_move() {
             connection.windows().transferring.notified().await;
-            // Boxed to keep an idle tunnel small.
+            // The future is boxed to keep an idle tunnel small.
             Box::pin(self.sample(connection)).await;
         }
         std::future::pending().await
     }
 
-    /// Returns when the connection's transfers have paused. It is congested if two PINGs in a row are delayed.
+    /// Samples the connection until its transfers have paused, and moves the heaviest while it is congested. That is
+    /// when two PINGs in a row are delayed.
     async fn sample(&self, connection: &Opener) {
         let windows = connection.windows();
         let requests = connection.requests();
@@ -56,10 +57,10 @@ impl BulkLanes {
             // A transfer that has the connection to itself would only lose its congestion window.
             let is_shared = connection.streams() > 1 || connection.requests() != requests;
             let is_delayed = async {
-                is_shared
-                    && timeout(windows.line().min_rtt() + MAX_DELAY, windows.line().queueing_delay())
-                        .await
-                        .is_err()
+                if !is_shared {
+                    return false;
+                }
+                timeout(windows.line().min_rtt() + MAX_DELAY, windows.line().queueing_delay()).await.is_err()
             };
             let (is_delayed, ()) = tokio::join!(is_delayed, sleep(SAMPLE_INTERVAL));
             let heavy = heaviest(connection);
@@ -116,13 +117,16 @@ impl BulkLanes {
     }
 }
 
-/// The transfers that should leave a connection. Beside them, a session that has merely been open for long stays.
+/// Returns the transfers that should leave a connection. Beside them, a session that has merely been open for long
+/// stays.
 fn heaviest(connection: &Opener) -> Vec<Arc<Transfer>> {
     let all = connection.windows().transfers();
     let mut recent: Vec<_> = all.into_iter().map(|transfer| (transfer.take_recent(), transfer)).collect();
     recent.retain(|(_, transfer)| transfer.can_leave(connection.windows()));
     let bytes = || recent.iter().map(|(bytes, _)| *bytes);
-    let threshold =
-        if bytes().sum::<u64>() > FAST { u64::MAX } else { bytes().max().unwrap_or_default() / 4 };
+    if bytes().sum::<u64>() > FAST {
+        return Vec::new();
+    }
+    let threshold = bytes().max().unwrap_or_default() / 4;
     recent.into_iter().filter(|(bytes, _)| *bytes > threshold).map(|(_, transfer)| transfer).collect()
 }

@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{BulkLane, BulkLanes, LANE_TIMEOUT, SAMPLE_INTERVAL};
 use crate::flow::lane_demand::{CongestionControl, LaneDemand, MAX_DELAY, Sample};
+use crate::flow::transfer::Direction;
 use crate::limits::MAX_BULK_LANES;
 use crate::session::node::Opener;
 
@@ -30,7 +31,7 @@ impl BulkLanes {
         std::future::pending().await
     }
 
-    /// Returns when the lane is no longer shared, or after an attempt to split it.
+    /// Samples the lane until it is no longer shared, or until one attempt to split it is over.
     async fn watch_lane(&self, lane: &BulkLane, tunnel: &Opener) {
         let mut demand = LaneDemand::default();
         let (shared, factor) = loop {
@@ -42,6 +43,7 @@ impl BulkLanes {
                 break (shared, factor);
             }
         };
+
         let per_lane = shared.transfers.div_ceil(factor.min(shared.spare_lanes + 1));
         let deadline = Instant::now() + LANE_TIMEOUT;
         while !self.try_split(lane, per_lane) && Instant::now() < deadline {
@@ -52,7 +54,7 @@ impl BulkLanes {
         }
     }
 
-    /// Returns `None` unless the lane has several transfers, and there is room for some of them elsewhere.
+    /// Describes the lane if it has several transfers, and there is room for some of them elsewhere.
     fn describe_if_shared(&self, lane: &BulkLane) -> Option<SharedLane> {
         let lanes = self.lanes.lock();
         let transfers = lanes.iter().find(|other| other.is(lane))?.active_transfers();
@@ -63,9 +65,12 @@ impl BulkLanes {
         if spare_lanes == 0 {
             return None;
         }
+
         let ends = lane.opener.ends();
-        let mut senders =
-            transfers.iter().map(|transfer| if transfer.key.sends { ends.local } else { ends.remote });
+        let mut senders = transfers.iter().map(|transfer| match transfer.key.direction {
+            Direction::Send => ends.local,
+            Direction::Receive => ends.remote,
+        });
         let is_bbr = senders.all(|sender| sender == CongestionControl::Bbr);
         let sender = if is_bbr { CongestionControl::Bbr } else { CongestionControl::LossBased };
         Some(SharedLane { transfers: transfers.len(), spare_lanes, sender })
@@ -82,6 +87,7 @@ impl BulkLanes {
         for free in lanes.iter_mut().filter(|other| other.is_free()) {
             free.admit(leaving.split_off(leaving.len().saturating_sub(per_lane)));
         }
+
         lanes[source].missing_lanes = leaving.len().div_ceil(per_lane);
         if leaving.is_empty() {
             return true;
