@@ -21,8 +21,8 @@ use tokio_util::task::TaskTracker;
 
 use crate::in_flight::InFlight;
 
-/// Serves the streams of one endpoint. It has no metrics, access log or response timeout, since the node has its own,
-/// and leaves `Host` and all other end-to-end headers unchanged.
+/// The server for the streams of one endpoint. It has no metrics, access log or response timeout, since the node has
+/// its own, and leaves `Host` and all other end-to-end headers unchanged.
 pub(crate) struct Adapter {
     endpoint: EndpointId,
     connect: Connect,
@@ -98,6 +98,7 @@ impl Adapter {
     }
 }
 
+/// A request's context that records nothing.
 struct Unobserved<'a> {
     endpoint: &'a EndpointId,
     windows: Arc<Windows>,

@@ -24,7 +24,8 @@ use crate::session::Session;
 /// Bytes buffered in each direction of the in-memory connection.
 const PIPE_SIZE: usize = 64 << 10;
 
-/// Stands in for an agent on a tunnel session. It sends no control messages: the node registers the listener itself.
+/// A stand-in for an agent on a tunnel session. It sends no control messages, since the node registers the listener
+/// itself.
 ///
 /// Either end starts a graceful shutdown by finishing its side of the control stream. The bridge does so when the Go
 /// agent sends GoAway.
@@ -54,12 +55,12 @@ impl Bridge {
         )
     }
 
-    /// A handle to the round-trip time to the Go agent.
+    /// Returns a handle to the round-trip time to the Go agent.
     pub fn round_trip(&self) -> RoundTrip {
         self.round_trip.clone()
     }
 
-    /// A handle to the requests in flight.
+    /// Returns a handle to the requests in flight.
     pub fn in_flight(&self) -> InFlight {
         self.in_flight.clone()
     }
@@ -68,7 +69,7 @@ impl Bridge {
     /// that arrive earlier wait for it.
     ///
     /// # Errors
-    /// The agent's connection ended first.
+    /// Returns the reason if the agent's connection ended first.
     pub async fn run(
         self,
         upgrade: impl Future<Output = io::Result<BoxIo>> + Send + 'static,
@@ -84,6 +85,7 @@ impl Bridge {
             let connection = Connection::new(io, driven, &settings, round_trip);
             connection.run().await
         }));
+
         let mut evict_idle = pin!(adapter.pool.evict_idle());
         let mut is_draining = false;
         let mut ended = None;
@@ -115,6 +117,7 @@ impl Bridge {
                 }
             }
         }
+
         drop(tunnel);
         adapter.pool.close_idle();
         if is_draining && ended.is_none() {
@@ -132,6 +135,7 @@ impl Bridge {
     }
 }
 
+/// Returns the function with which the adapter connects to the service, by opening a yamux stream.
 fn connector(session: Arc<Session>) -> Connect {
     Arc::new(move || -> Connecting {
         let opening = session.clone().open();
@@ -139,7 +143,7 @@ fn connector(session: Arc<Session>) -> Connect {
     })
 }
 
-/// Serves streams until the tunnel ends. Cancel safe.
+/// Serves streams until the tunnel ends. It is cancel safe.
 async fn accept_all(tunnel: &mut AgentSession<DuplexStream>, adapter: &Arc<Adapter>) {
     while let Some(Ok(incoming)) = tunnel.accept().await {
         adapter.spawn(incoming);

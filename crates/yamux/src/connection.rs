@@ -24,16 +24,18 @@ use crate::keepalive::Keepalive;
 use crate::limits::{EVICTION_INTERVAL, MIN_READ_COST, READ_BUDGET};
 use crate::session::Session;
 
-/// Bytes per read: one TLS record.
+/// The bytes per read, which are one TLS record.
 const READ_SIZE: usize = 16 << 10;
 
+/// The socket of one Go agent, with its read and write state and its timers.
 pub(crate) struct Connection {
     io: BoxIo,
     session: Arc<Session>,
     decoder: Decoder,
-    /// Frames that the socket has not taken yet.
+    /// The frames that the socket has not taken yet.
     batch: Vec<u8>,
     needs_flush: bool,
+    /// Whether the last write found the socket full.
     is_blocked: bool,
     /// Reading continues after a write error: the agent may have sent its last responses and closed.
     has_write_failed: bool,
@@ -66,7 +68,7 @@ impl Connection {
         poll_fn(|cx| {
             let ended = ready!(self.poll(cx));
             if ended.is_err() && !self.has_write_failed {
-                // One attempt, so that an agent that is still there reconnects.
+                // The last frame gets one attempt, so that an agent that is still there reconnects.
                 self.session.mux.lock().last_frame().encode(&mut self.batch);
                 let _ = self.poll_batch(cx);
             }
@@ -78,7 +80,7 @@ impl Connection {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let now = Instant::now();
         self.read(cx, now)?;
-        // Checked first, so that the write below includes the last frame.
+        // This is read first, so that the write below includes the last frame.
         let is_closed = self.session.mux.lock().is_closed();
         if self.poll_write(cx, now).is_ready() && is_closed {
             return Poll::Ready(Ok(()));
@@ -116,7 +118,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Ready when nothing is left to write. The streams' queues are bounded and not refilled meanwhile, so this ends.
+    /// Writes until nothing is left. The streams' queues are bounded and not refilled meanwhile, so the loop ends.
     fn poll_write(&mut self, cx: &mut Context<'_>, now: Instant) -> Poll<()> {
         while !self.has_write_failed {
             let Poll::Ready(written) = self.poll_batch(cx) else {
@@ -155,6 +157,7 @@ impl Connection {
         Poll::Ready(Ok(()))
     }
 
+    /// Sends a ping and evicts stalled streams if either is due, and sets the timer for the next time.
     fn run_timers(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<(), Error> {
         let mut mux = self.session.mux.lock();
         if let Some(id) = self.keepalive.step(now)? {

@@ -15,8 +15,9 @@ pub(crate) const FIN: u16 = 4;
 /// Aborts both directions.
 pub(crate) const RST: u16 = 8;
 
-/// The codes of a GoAway frame.
+/// The code of a GoAway frame for a clean close.
 pub(crate) const NORMAL: u32 = 0;
+/// The code of a GoAway frame for a failure of its sender.
 pub(crate) const INTERNAL_ERROR: u32 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +33,7 @@ pub(crate) struct Header {
     pub(crate) kind: Kind,
     pub(crate) flags: u16,
     pub(crate) stream: u32,
-    /// By kind: the payload's length, the window increment, the ping's ID or the error code.
+    /// The payload's length, the window increment, the ping's ID or the error code, depending on `kind`.
     pub(crate) length: u32,
 }
 
@@ -55,7 +56,8 @@ impl Header {
         Header { kind: Kind::WindowUpdate, flags: 0, stream, length: increment }
     }
 
-    /// A frame with only flags. They never go on data: Go applies them first, so a reader could see FIN too early.
+    /// Creates a frame with only flags. They never go on data, because Go applies them first and a reader could see FIN
+    /// too early.
     pub(crate) fn signal(stream: u32, flags: u16) -> Header {
         Header { kind: Kind::WindowUpdate, flags, stream, length: 0 }
     }

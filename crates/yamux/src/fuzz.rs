@@ -1,4 +1,4 @@
-//! Fuzz target for the frames that an agent sends. Run by the test below and by `make fuzz` (tests/fuzz).
+//! The fuzz target for the frames that an agent sends. The test below runs it, and so does `make fuzz` (tests/fuzz).
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -24,7 +24,7 @@ pub fn yamux_frames(input: &[u8]) {
 
 /// Returns each stream's data, and whether it ended cleanly.
 fn receive(input: &[u8], size: usize) -> Vec<(Vec<u8>, bool)> {
-    // Fewer bytes than a window, at whose end a split frame would be accepted in part.
+    // The input stays below a window, at whose end a split frame would be accepted in part.
     let input = &input[..input.len().min(16 << 10)];
     let mut mux = Mux::new(usize::MAX, CancellationToken::new());
     let now = Instant::now();

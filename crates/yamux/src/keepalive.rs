@@ -10,14 +10,16 @@ use tokio::time::Instant;
 use crate::error::Error;
 use crate::limits::PING_AFTER;
 
+/// The state that decides when to ping, and when the agent is dead.
 pub(crate) struct Keepalive {
     interval: Duration,
     timeout: PingTimeout,
     round_trip: RoundTrip,
-    /// Counts the signs of life.
+    /// The number of signs of life so far.
     activity: u64,
-    /// The ID of the last ping, and when it was sent if it is outstanding.
+    /// The ID of the last ping.
     id: u32,
+    /// When the last ping was sent, if it is outstanding.
     pinged: Option<Instant>,
     next_ping: Instant,
     /// When data was first sent since the agent was last heard.
@@ -58,7 +60,7 @@ impl Keepalive {
         }
     }
 
-    /// When [`Keepalive::step`] has to run next.
+    /// Returns when [`Keepalive::step`] has to run next.
     pub(crate) fn deadline(&self) -> Instant {
         match (self.pinged, self.unacknowledged) {
             (Some(pinged), _) => self.timeout.deadline(pinged),

@@ -17,25 +17,26 @@ use crate::frame::{ACK, FIN, Header, INTERNAL_ERROR, Kind, NORMAL, RST, SYN};
 use crate::limits::{MAX_BATCH, MAX_UNSENT, MAX_UNSOLICITED, REDUCED_WINDOW, WINDOW};
 use crate::outbox::{Outbox, wake};
 
+/// The multiplexer, which applies the agent's frames to the streams and queues the frames that they send.
 pub(crate) struct Mux {
-    /// Each entry lives until [`Mux::remove`].
+    /// The streams by ID. Each entry lives until [`Mux::remove`].
     streams: HashMap<u32, StreamState>,
-    /// The server's IDs are even.
+    /// The ID of the next stream. The server's IDs are even.
     next_id: u32,
     outbox: Outbox,
-    /// The total length of all streams' `unread`, and its budget.
+    /// The total length of all streams' `unread`, which should stay within `budget`.
     unread: usize,
     budget: usize,
     /// The start of the current second, and the frames in it that needed a reply.
     unsolicited: (Instant, u32),
-    /// Cancelled once no more streams can be opened.
+    /// The token that is canceled once no more streams can be opened.
     going_away: CancellationToken,
     has_agent_left: bool,
     is_closed: bool,
 }
 
 struct StreamState {
-    /// Held until the agent accepts the stream.
+    /// The stream's permit for the agent's backlog, which it holds until the agent accepts it.
     backlog: Option<OwnedSemaphorePermit>,
     unread: BytesMut,
     /// When the reader last made progress, or had nothing to read.
@@ -93,7 +94,7 @@ impl Mux {
         Poll::Pending
     }
 
-    /// Data that arrived before a reset is still delivered. Only FIN is a clean end.
+    /// Reads from a stream. Data that arrived before a reset is still delivered, and only FIN is a clean end.
     pub(crate) fn poll_read(
         &mut self,
         id: u32,
@@ -159,7 +160,7 @@ impl Mux {
         Poll::Ready(Ok(written))
     }
 
-    /// Whether the agent has sent FIN and grants no more window.
+    /// Returns whether the agent has sent FIN and grants no more window.
     pub(crate) fn is_blocked_after_fin(&self, id: u32) -> bool {
         self.streams.get(&id).is_some_and(|stream| stream.has_received_fin && stream.send_window == 0)
     }
@@ -241,6 +242,7 @@ impl Mux {
         Ok(())
     }
 
+    /// Queues the reply to a frame that the node did not ask for, unless the agent sends too many of those.
     fn reply(&mut self, reply: Header, now: Instant) -> Result<(), Error> {
         if now.duration_since(self.unsolicited.0) >= Duration::from_secs(1) {
             self.unsolicited = (now, 0);
@@ -308,7 +310,7 @@ impl Mux {
         evicted
     }
 
-    /// Whether the agent has sent nothing on a stream that it has accepted or that has been written to.
+    /// Returns whether the agent has sent nothing on a stream that it has accepted or that has been written to.
     pub(crate) fn awaits_response(&self) -> bool {
         self.streams.values().any(|stream| {
             (stream.backlog.is_none() || stream.send_window < WINDOW)
@@ -332,8 +334,8 @@ impl Mux {
         self.is_closed
     }
 
-    /// The GoAway that ends the connection. Piko 0.9.0's client reconnects after an error code, but takes a clean close
-    /// for its own and stops listening.
+    /// Returns the GoAway that ends the connection. Piko 0.9.0's client reconnects after an error code, but takes a
+    /// clean close for its own and stops listening.
     pub(crate) fn last_frame(&self) -> Header {
         Header::go_away(if self.has_agent_left { NORMAL } else { INTERNAL_ERROR })
     }

@@ -8,7 +8,7 @@ use crate::limits::MAX_CONTROL_QUEUE;
 
 #[derive(Default)]
 pub(crate) struct Outbox {
-    /// Encoded frames without a payload. They are sent ahead of data.
+    /// The encoded frames without a payload. They are sent ahead of data.
     control: Vec<u8>,
     /// The streams that have unsent data, in the order of their turns.
     ready: VecDeque<u32>,

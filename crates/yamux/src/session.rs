@@ -17,9 +17,10 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use crate::limits::{ACCEPT_WAIT, BACKLOG_TIMEOUT, MAX_UNACKNOWLEDGED, WINDOW_WAIT_AFTER_FIN};
 use crate::mux::Mux;
 
+/// The state that the connection's task shares with the streams.
 pub(crate) struct Session {
     pub(crate) mux: Mutex<Mux>,
-    /// Cancelled once no more streams can be opened.
+    /// The token that is canceled once no more streams can be opened.
     pub(crate) going_away: CancellationToken,
     backlog: Arc<Semaphore>,
     streams: TaskTracker,
@@ -29,13 +30,13 @@ pub(crate) struct Session {
 pub(crate) struct Stream {
     session: Arc<Session>,
     id: u32,
-    /// Runs while a write is blocked after the agent's FIN.
+    /// The timer that runs while a write is blocked after the agent's FIN.
     write_timeout: Option<Pin<Box<Sleep>>>,
     _tracked: TaskTrackerToken,
 }
 
 impl Session {
-    /// `budget` is for the unread data of all streams, in bytes.
+    /// Creates a session whose streams may hold `budget` unread bytes together.
     pub(crate) fn new(budget: usize) -> Arc<Session> {
         let going_away = CancellationToken::new();
         Arc::new(Session {
@@ -98,7 +99,7 @@ impl AsyncWrite for Stream {
         true
     }
 
-    /// The connection's task sends written data without being asked.
+    /// Does nothing, because the connection's task sends written data without being asked.
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }

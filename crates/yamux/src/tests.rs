@@ -21,7 +21,7 @@ use crate::limits::{MAX_UNACKNOWLEDGED, MAX_UNSOLICITED, PING_AFTER, WINDOW, WIN
 use crate::session::{Session, Stream};
 
 const FULL: usize = WINDOW as usize;
-/// Lets all tasks run until they wait. The clock is paused.
+/// A sleep of this length lets all tasks run until they wait, since the clock is paused.
 const MOMENT: Duration = Duration::from_millis(10);
 
 struct Agent {
@@ -54,7 +54,7 @@ impl Agent {
         self.io.write_all(data).await.unwrap();
     }
 
-    /// The next frame's header. Its payload is skipped.
+    /// Returns the next frame's header, and skips its payload.
     async fn recv(&mut self) -> Header {
         let mut decoder = Decoder::default();
         let mut bytes = vec![0; HEADER_LEN];
