@@ -7,8 +7,8 @@ use std::sync::Arc;
 /// Maximum length of an endpoint name, in bytes: two DNS labels.
 pub const MAX_ENDPOINT_LEN: usize = 128;
 
-/// The name of the endpoint that is named after a whole host, such as `www-example-org`. The host must be in lowercase ASCII.
-/// A name that would be too long keeps its end, which tells sites apart.
+/// Derives an endpoint name from a whole host, such as `www-example-org`. The host must be in lowercase ASCII. A name
+/// that would be too long keeps its end, which tells sites apart.
 pub fn endpoint_of_host(host: &str) -> String {
     let excess = host.chars().count().saturating_sub(MAX_ENDPOINT_LEN);
     host.chars().skip(excess).map(|char| if char == '.' { '-' } else { char }).collect()

@@ -10,14 +10,14 @@ use crate::headers::{TCP_UPGRADE_TOKEN, UPGRADE, UPGRADE_BODY, has_token};
 /// Maximum body size of an upgrade request, in bytes. Node and agent each buffer the whole body before acting on it.
 /// `docker exec` sends a few hundred bytes of options; this leaves room for an environment or a long command line.
 pub const MAX_UPGRADE_BODY: usize = 64 << 10;
-/// Timeout for receiving that body, since the request holds a permit while it waits.
+/// The timeout for receiving the body of an upgrade request, which holds a permit while it waits.
 pub const UPGRADE_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The framing of a request body. Each hop regenerates the framing headers from this instead of forwarding them. A
 /// service that interpreted them differently would be open to request smuggling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Framing {
-    /// No body, and no framing header.
+    /// The request has no body and no framing header.
     #[default]
     Absent,
     /// A body with this `content-length`.
@@ -72,10 +72,12 @@ pub fn decimal(digits: &[u8]) -> Option<u64> {
     if digits.is_empty() {
         return None;
     }
-    let append = |number: u64, digit: &u8| {
-        number.checked_mul(10)?.checked_add(char::from(*digit).to_digit(10)?.into())
-    };
-    digits.iter().try_fold(0, append)
+    let mut number: u64 = 0;
+    for digit in digits {
+        let digit = char::from(*digit).to_digit(10)?;
+        number = number.checked_mul(10)?.checked_add(digit.into())?;
+    }
+    Some(number)
 }
 
 /// Returns the framing of an HTTP/2 request. `ended` is whether its head had END_STREAM set.

@@ -68,8 +68,8 @@ pub fn content_type(headers: &HeaderMap) -> Option<&HeaderValue> {
     const TYPE: &[u8] = b"application/grpc";
     let value = headers.get(header::CONTENT_TYPE)?;
     let (start, rest) = value.as_bytes().split_at_checked(TYPE.len())?;
-    let whole = matches!(rest.first(), None | Some(b'+' | b'-' | b';' | b' '));
-    (start.eq_ignore_ascii_case(TYPE) && whole).then_some(value)
+    let ends_there = matches!(rest.first(), None | Some(b'+' | b'-' | b';' | b' '));
+    if start.eq_ignore_ascii_case(TYPE) && ends_there { Some(value) } else { None }
 }
 
 /// Whether a response may stay open, mostly idle, for as long as its client is connected. Such a response does not
@@ -130,7 +130,7 @@ fn usual_status(code: &str) -> Option<StatusCode> {
     StatusCode::from_u16(*catalog::find(code)?.statuses.first()?).ok()
 }
 
-/// An HTTP status that [`Code::of`] maps to this `grpc-status`, or else 502.
+/// Returns an HTTP status that [`Code::of`] maps to this `grpc-status`, or else 502.
 fn closest_status(grpc_status: &HeaderValue) -> StatusCode {
     match grpc_status.as_bytes() {
         b"4" => StatusCode::GATEWAY_TIMEOUT,
@@ -160,12 +160,11 @@ fn percent_encoded(message: &str) -> String {
 /// Parses `grpc-timeout`. Returns `None` if it is missing or malformed, which gRPC treats as no deadline.
 pub fn deadline(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(TIMEOUT)?.to_str().ok()?;
-    let unit = text.len().checked_sub(1)?;
-    let (digits, unit) = text.split_at_checked(unit)?;
+    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > MAX_DIGITS || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }
-    // At most eight digits, so that no unit overflows.
+    // The number has at most eight digits, so no unit overflows.
     let number: u64 = digits.parse().ok()?;
     Some(match unit {
         "H" => Duration::from_secs(number * 3600),
@@ -178,7 +177,8 @@ pub fn deadline(headers: &HeaderMap) -> Option<Duration> {
     })
 }
 
-/// The part of a call's deadline that is left after `elapsed`. Returns `None` for a request that has no deadline.
+/// Returns the part of a call's deadline that is left after `elapsed`, or `None` unless the request is a gRPC call with
+/// a deadline.
 pub fn time_left(request: &HeaderMap, elapsed: Duration) -> Option<Duration> {
     content_type(request)?;
     Some(deadline(request)?.saturating_sub(elapsed))

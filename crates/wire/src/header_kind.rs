@@ -3,19 +3,19 @@
 
 use http::{HeaderMap, HeaderName};
 
-/// Hop-by-hop header names that have no constant in `http`.
+/// The names of the hop-by-hop headers that have no constant in `http`.
 pub const CONNECTION_ONLY: [&str; 3] = ["keep-alive", "proxy-connection", "http2-settings"];
 
 /// What a header means to a proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum HeaderKind {
-    /// `Connection`.
+    /// `Connection`, which names further hop-by-hop headers.
     Connection,
-    /// `Content-Length`.
+    /// `Content-Length`, which each hop regenerates.
     ContentLength,
-    /// `Transfer-Encoding`.
+    /// `Transfer-Encoding`, which each hop regenerates.
     TransferEncoding,
-    /// `TE`.
+    /// `TE`, of which only the value `trailers` is forwarded.
     Te,
     /// Any other hop-by-hop header (RFC 9110, section 7.6.1).
     HopByHop,
@@ -23,7 +23,7 @@ pub enum HeaderKind {
     BodyControl,
     /// A name that starts with `x-piko-`, which may be [private](crate::headers::PRIVATE).
     Piko,
-    /// `Cookie`.
+    /// `Cookie`, which an HTTP/2 client may split into several fields.
     Cookie,
     /// `Authorization` or `Proxy-Authorization`.
     Credentials,
@@ -79,7 +79,7 @@ impl HeaderKinds {
         self.0 & 1 << kind as u16 != 0
     }
 
-    /// Whether all are end-to-end headers, so that [`strip`](crate::headers::strip) would change nothing.
+    /// Whether the set has only end-to-end kinds, so that [`strip`](crate::headers::strip) would change nothing.
     pub const fn are_end_to_end(self) -> bool {
         self.without(HeaderKind::Cookie).without(HeaderKind::Credentials).without(HeaderKind::Other).0 == 0
     }

@@ -12,17 +12,18 @@ use http::{HeaderMap, HeaderName};
 
 use crate::{EndpointId, InvalidEndpoint, Protocol};
 
-/// Node to agent or node: the endpoint this stream is for.
+/// The header in which a node tells an agent or another node which endpoint a stream is for.
 pub const LISTENER: HeaderName = HeaderName::from_static("x-piko-listener");
-/// The tenant whose endpoint a stream is for; in a handshake, the tenant whose keys verify the token.
+/// The header with the tenant whose endpoint a stream is for. In a handshake, it names the tenant whose keys verify the
+/// token.
 pub const TENANT_ID: HeaderName = HeaderName::from_static("x-piko-tenant-id");
 
-/// Between nodes, a destination follows the endpoint in [`LISTENER`]. Earlier nodes cannot parse such a value, so they
-/// fail the stream instead of sending it to a listener's fixed address.
+/// The separator after which, between nodes, a destination follows the endpoint in [`LISTENER`]. Earlier nodes cannot
+/// parse such a value, so they fail the stream instead of sending it to a listener's fixed address.
 pub(crate) const RELAY_SEPARATOR: char = '/';
 /// Maximum length of a tenant ID, in bytes. Gossip repeats it in each of the tenant's endpoint names.
 const MAX_TENANT_LEN: usize = 64;
-/// Prefix of a TCP route's text form.
+/// The prefix of a TCP route's text form.
 const TCP: &str = "tcp:";
 
 /// A case-sensitive tenant ID: 1 to 64 bytes of `A-Z a-z 0-9 . _ ~ -`.
@@ -48,7 +49,7 @@ pub struct EndpointKey {
 pub struct RouteKey {
     /// The endpoint and its tenant.
     pub endpoint: EndpointKey,
-    /// HTTP requests go to HTTP listeners, and TCP connections to TCP listeners.
+    /// The kind of stream. HTTP requests go to HTTP listeners, and TCP connections to TCP listeners.
     pub protocol: Protocol,
 }
 
@@ -95,7 +96,8 @@ impl EndpointKey {
 
     /// Parses the endpoint from the headers of a peer's stream. Returns `None` if they are missing or invalid.
     pub fn of_stream(headers: &HeaderMap) -> Option<Self> {
-        let endpoint = split_relayed(headers.get(LISTENER)?.to_str().ok()?).0.parse().ok()?;
+        let (name, _destination) = split_relayed(headers.get(LISTENER)?.to_str().ok()?);
+        let endpoint = name.parse().ok()?;
         let tenant = match headers.get(TENANT_ID) {
             Some(id) => Some(id.to_str().ok()?.parse().ok()?),
             None => None,

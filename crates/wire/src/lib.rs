@@ -3,13 +3,15 @@
 //! - [`EndpointId`], [`TenantId`], [`NodeId`] and [`Protocol`], and the routing keys built from them.
 //! - [`DestinationAddr`] and [`DestinationList`]: the addresses that clients name, and those that are allowed.
 //! - [`headers`]: hop-by-hop rules and the private `x-piko-*` headers.
-//! - [`header_kind`]: the classification of header names that those rules use.
+//! - [`header_alias`]: the spellings of a header name that a service cannot tell apart.
+//! - [`header_kind`]: the classification of header names that the hop-by-hop rules use.
 //! - [`header_log`]: the edits of a request's headers, their authors, and what each recipient gets.
 //! - [`framing`]: request body framing and upgrade validation.
 //! - [`http1`]: decoders for HTTP/1 header sections and bodies.
 //! - [`failure`]: the errors that an agent reports in place of a service's response.
 //! - [`grpc`]: gRPC detection, deadlines and error responses.
 //! - [`ntlm`]: detection of connection-based authentication.
+//! - [`password`]: a password that travels between nodes only for a listener that checks it.
 //! - [`path`]: path matching for routes.
 //! - [`rewrite`]: URLs and cookies in response headers.
 //!

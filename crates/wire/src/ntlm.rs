@@ -35,8 +35,7 @@ pub fn offers_only_ntlm(response: &HeaderMap) -> bool {
 /// Whether a request carries credentials that authenticate its connection.
 pub fn has_connection_auth(request: &HeaderMap) -> bool {
     let credentials = [header::AUTHORIZATION, header::PROXY_AUTHORIZATION];
-    let all = credentials.iter().flat_map(|name| request.get_all(name));
-    all.filter_map(token).next().is_some()
+    credentials.iter().flat_map(|name| request.get_all(name)).any(|value| token(value).is_some())
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
-//! Between nodes, a password that is only for listeners that check one.
+//! The signals between nodes about a password that is only for listeners that check one.
 //!
-//! Both signals are further values of [`FORWARD`], which no release passes on to a client or a service.
+//! A response reports that its listener checks a password, and a request encloses one. Both signals are further values
+//! of [`FORWARD`], which no release passes on to a client or a service.
 
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
@@ -15,7 +16,7 @@ pub fn report_check(response: &mut HeaderMap) {
     response.append(FORWARD, HeaderValue::from_static(CHECKED));
 }
 
-/// Reads [`report_check`].
+/// Whether [`report_check`] has marked the response.
 pub fn was_checked(response: &HeaderMap) -> bool {
     response.get_all(FORWARD).iter().any(|value| value == CHECKED)
 }

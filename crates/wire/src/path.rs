@@ -11,9 +11,10 @@ pub type Segment<'a> = Cow<'a, [u8]>;
 /// How segments are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Matching {
-    /// Byte for byte. For a route that grants or forwards something.
+    /// Segments must be equal byte for byte. This suits a route that grants or forwards something.
     Exact,
-    /// Ignoring case, `;parameters`, and trailing dots and spaces, as some servers do. For a route that restricts.
+    /// Case, `;parameters`, and trailing dots and spaces are ignored, as some servers do. This suits a route that
+    /// restricts.
     Loose,
 }
 
@@ -27,26 +28,27 @@ pub fn segments(path: &str) -> Option<Vec<Segment<'_>>> {
 /// A request's path, as far as all servers read it alike.
 #[derive(Debug)]
 pub struct RequestPath<'a> {
-    /// The unambiguous segments at the start. A rest counts as one more, which matches no route's.
+    /// The unambiguous segments at the start. An ambiguous rest counts as one more segment, which matches no route's.
     pub segments: Vec<Segment<'a>>,
-    /// If there is a rest: its first segment as the most lenient server reads it, which is empty if it finds none.
+    /// The first segment of an ambiguous rest, as the most lenient server reads it. It is empty if that server finds no
+    /// segment, and `None` if the path has no such rest.
     next: Option<Vec<u8>>,
 }
 
 impl<'a> RequestPath<'a> {
-    /// Returns `None` if the rest could change how the start is read.
+    /// Splits and decodes a path up to its first ambiguous segment. Returns `None` if the rest could change how the
+    /// start is read.
     pub fn parse(path: &'a str) -> Option<RequestPath<'a>> {
         let mut segments = Vec::new();
         for segment in path.strip_prefix('/')?.split_terminator('/') {
             let segment = Segment::from(percent_decode_str(segment));
             if !is_plain(&segment) {
-                let rest = decode_fully(strip(path, segments.len()).1.as_bytes())?;
-                let mut parts = rest.split(|byte| matches!(byte, b'/' | b'\\'));
-                let is_harmless = |part: &[u8]| matches!(part, b"" | b".") || is_plain(part);
-                if has_authority(path) || !parts.clone().all(is_harmless) {
+                if has_authority(path) {
                     return None;
                 }
-                let next = parts.find(|part| is_plain(part)).unwrap_or_default().to_vec();
+                let (_, rest) = strip(path, segments.len());
+                let next = first_lenient_segment(rest)?;
+                // No route's segment can be a slash.
                 segments.push(Segment::Borrowed(b"/"));
                 return Some(RequestPath { segments, next: Some(next) });
             }
@@ -59,10 +61,15 @@ impl<'a> RequestPath<'a> {
     pub fn is_ambiguous_for(&self, prefix: &[Segment<'_>], is_whole: bool) -> bool {
         let Some(next) = &self.next else { return false };
         let Some((_, start)) = self.segments.split_last() else { return false };
-        starts_with(prefix, start, Matching::Loose)
-            && prefix.get(start.len()).map_or(is_whole && next.is_empty(), |wanted| {
+        if !starts_with(prefix, start, Matching::Loose) {
+            return false;
+        }
+        match prefix.get(start.len()) {
+            Some(wanted) => {
                 decode_fully(wanted).is_none_or(|wanted| eq_ignore_case(stem(&wanted), stem(next)))
-            })
+            }
+            None => is_whole && next.is_empty(),
+        }
     }
 }
 
@@ -71,26 +78,40 @@ pub fn has_authority(path: &str) -> bool {
     path.starts_with("//") || path.starts_with("/\\")
 }
 
+/// Returns the first segment that the most lenient server finds in the ambiguous rest of a path, which is empty if it
+/// finds none. Returns `None` if the rest has a part like `..`, which could change how the start is read.
+fn first_lenient_segment(rest: &str) -> Option<Vec<u8>> {
+    let rest = decode_fully(rest.as_bytes())?;
+    let mut parts = rest.split(|byte| matches!(byte, b'/' | b'\\'));
+    let is_harmless = |part: &[u8]| matches!(part, b"" | b".") || is_plain(part);
+    if !parts.clone().all(is_harmless) {
+        return None;
+    }
+    Some(parts.find(|part| is_plain(part)).unwrap_or_default().to_vec())
+}
+
 /// Percent-decodes until nothing changes. Returns `None` if that takes more rounds than a URL within a URL.
 fn decode_fully(text: &[u8]) -> Option<Vec<u8>> {
     let decoded = (0..3).fold(text.to_vec(), |text, _| percent_decode(&text).collect());
     (percent_decode(&decoded).count() == decoded.len()).then_some(decoded)
 }
 
+/// Whether every server reads this decoded segment as one ordinary segment.
 fn is_plain(segment: &[u8]) -> bool {
     // A server that decodes twice would find a separator or a dot.
     let is_encoded_twice = segment.windows(3).any(|triplet| {
         [b"%2e", b"%2f", b"%5c", b"%25"].iter().any(|escape| triplet.eq_ignore_ascii_case(*escape))
     });
     let is_separator = |byte: &u8| matches!(byte, b'/' | b'\\') || byte.is_ascii_control();
-    // Covers empty and dot segments, also with parameters (`..;x`).
+    // Empty segments and dot segments have an empty stem, even with parameters (`..;x`).
     !stem(segment).is_empty() && !is_encoded_twice && !segment.iter().any(is_separator)
 }
 
-/// The part of a segment that every server considers.
+/// Returns the part of a segment that every server considers, without parameters or trailing dots and spaces.
 fn stem(segment: &[u8]) -> &[u8] {
     let name = segment.split(|byte| *byte == b';').next().unwrap_or_default();
-    &name[..name.iter().rposition(|byte| !matches!(byte, b'.' | b' ')).map_or(0, |last| last + 1)]
+    let end = name.iter().rposition(|byte| !matches!(byte, b'.' | b' ')).map_or(0, |last| last + 1);
+    &name[..end]
 }
 
 /// Whether `path` begins with all segments of `prefix`.
@@ -108,15 +129,15 @@ fn eq_ignore_case(one: &[u8], other: &[u8]) -> bool {
         return one.eq_ignore_ascii_case(other);
     }
     fn folded(text: &str) -> impl Iterator<Item = char> {
-        // Both mappings, because the Kelvin sign has only a lowercase form, and `ſ` only an uppercase one. `İ` maps to
-        // `i` in Java, and to `i` with a combining dot elsewhere.
+        // Both mappings are needed, because the Kelvin sign has only a lowercase form, and `ſ` only an uppercase one.
+        // `İ` maps to `i` in Java, and to `i` with a combining dot elsewhere.
         text.chars().flat_map(char::to_lowercase).flat_map(char::to_uppercase).filter(|c| *c != '\u{307}')
     }
     folded(&String::from_utf8_lossy(one)).eq(folded(&String::from_utf8_lossy(other)))
 }
 
-/// Returns what follows the segments of `prefix` in `path`, which may be ambiguous. Both are encoded, and compared as by
-/// [`Matching::Exact`]. Empty and `.` segments of `path` are skipped, since most servers ignore them.
+/// Returns what follows the segments of `prefix` in `path`, which may be ambiguous. Both are encoded, and compared as
+/// by [`Matching::Exact`]. Empty and `.` segments of `path` are skipped, since most servers ignore them.
 pub fn strip_prefix<'a>(path: &'a str, prefix: &str) -> Option<&'a str> {
     let mut rest = path;
     for expected in prefix.split('/').skip(1) {

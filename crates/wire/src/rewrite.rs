@@ -2,7 +2,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-/// Browsers reject a cookie with this name prefix, in any case, unless its `Path` is `/` (RFC 6265bis, section 4.1.3.2).
+/// Browsers reject a cookie with this name prefix, in any case, unless its `Path` is `/` (RFC 6265bis, section
+/// 4.1.3.2).
 const HOST_COOKIE: &str = "__Host-";
 
 /// Puts `prefix` back into the URLs and cookie paths of a response, after a route has stripped it from a request for
@@ -13,16 +14,19 @@ pub fn restore_prefix(headers: &mut HeaderMap, prefix: &str, host: &str) {
     if prefix.is_empty() {
         return;
     }
-    let restore =
-        |path: &str| strip_prefix(path, prefix).is_none().then(|| replace_prefix(path, "", prefix))?;
-    map_urls(headers, |text| {
-        let Some(url) = Url::parse(text) else { return text.starts_with('/').then(|| restore(text))? };
-        let is_own = match url.scheme {
-            "" => ["http", "https"].iter().any(|scheme| same_host(url.authority, host, scheme)),
-            scheme => is_http(scheme) && same_host(url.authority, host, scheme),
-        };
-        let origin = &text[..text.len() - url.rest.len()];
-        Some(format!("{origin}{}", is_own.then(|| restore(url.rest))??))
+    let restore = |path: &str| {
+        if strip_prefix(path, prefix).is_some() {
+            return None;
+        }
+        replace_prefix(path, "", prefix)
+    };
+    map_urls(headers, |text| match Url::parse(text) {
+        Some(url) if url.is_for(host) => {
+            let origin = &text[..text.len() - url.rest.len()];
+            Some(format!("{origin}{}", restore(url.rest)?))
+        }
+        None if text.starts_with('/') => restore(text),
+        _ => None,
     });
     // A semicolon would start another attribute.
     if !prefix.contains(';') {
@@ -35,16 +39,16 @@ pub fn restore_prefix(headers: &mut HeaderMap, prefix: &str, host: &str) {
 /// A URL with an authority, split without validation.
 #[derive(Debug, Clone, Copy)]
 pub struct Url<'a> {
-    /// Without the colon. Empty in `//host/path`.
+    /// The scheme without its colon. It is empty in `//host/path`.
     pub scheme: &'a str,
     /// The host and port, and any user information.
     pub authority: &'a str,
-    /// The path, query and fragment. May be empty.
+    /// The path, query and fragment, which may be empty.
     pub rest: &'a str,
 }
 
 impl<'a> Url<'a> {
-    /// Returns `None` for a reference without an authority, such as a path (RFC 3986, section 4.1).
+    /// Splits a URL. Returns `None` for a reference without an authority, such as a path (RFC 3986, section 4.1).
     pub fn parse(text: &'a str) -> Option<Url<'a>> {
         let is_scheme = |name: &&str| {
             !name.is_empty()
@@ -55,9 +59,18 @@ impl<'a> Url<'a> {
         let (authority, rest) = after.split_at(after.find(['/', '?', '#']).unwrap_or(after.len()));
         Some(Url { scheme, authority, rest })
     }
+
+    /// Whether this is an HTTP URL for `host`. A URL without a scheme may have the default port of either.
+    fn is_for(&self, host: &str) -> bool {
+        match self.scheme {
+            "" => ["http", "https"].iter().any(|scheme| same_host(self.authority, host, scheme)),
+            scheme => is_http(scheme) && same_host(self.authority, host, scheme),
+        }
+    }
 }
 
-/// The quote around a host in `Forwarded`: none for a token (RFC 7239, section 4), since some services never unquote.
+/// Returns the quote to put around a host in `Forwarded`. A token gets none (RFC 7239, section 4), since some services
+/// never unquote.
 pub fn forwarded_quote(host: &str) -> &'static str {
     let is_token = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_');
     if !host.is_empty() && host.bytes().all(is_token) { "" } else { "\"" }
@@ -74,8 +87,8 @@ pub fn same_host(one: &str, other: &str, scheme: &str) -> bool {
     one.strip_suffix(port).unwrap_or(one).eq_ignore_ascii_case(other.strip_suffix(port).unwrap_or(other))
 }
 
-/// Replaces the leading segments `from` of a path, which may have a query and a fragment. Returns `None` if the path does
-/// not start with them.
+/// Replaces the leading segments `from` of a path, which may have a query and a fragment. Returns `None` if the path
+/// does not start with them.
 pub fn replace_prefix(path: &str, from: &str, to: &str) -> Option<String> {
     let rest = strip_prefix(path, from)?;
     Some(format!("{to}/{}", rest.strip_prefix('/').unwrap_or(rest)))
@@ -144,9 +157,10 @@ pub fn map_cookies(
             let is_path = name.eq_ignore_ascii_case("path") && value.starts_with('/');
             let is_mapped = is_path && !(is_host_cookie && value == "/");
             mapped.push(';');
-            match is_mapped.then(|| map_path(value)).flatten() {
-                Some(path) => mapped.extend([" ", name, "=", &path]),
-                None => mapped.push_str(part),
+            if is_mapped && let Some(path) = map_path(value) {
+                mapped.extend([" ", name, "=", &path]);
+            } else {
+                mapped.push_str(part);
             }
         }
         Some(mapped)

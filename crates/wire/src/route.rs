@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::{EndpointKey, InvalidEndpoint, Protocol, RouteKey};
 
-/// Prefix of a UDP route's text form.
+/// The prefix of a UDP route's text form.
 const UDP: &str = "udp:";
 
 /// An endpoint's listeners of one protocol. The text form is `NAME`, `tcp:NAME` or `udp:NAME`.
@@ -40,12 +40,12 @@ impl RouteId {
         ]
     }
 
-    /// Whether its listeners receive datagrams.
+    /// Whether the route's listeners receive datagrams.
     pub fn is_udp(&self) -> bool {
         self.is_udp
     }
 
-    /// `http`, `tcp` or `udp`.
+    /// Returns `http`, `tcp` or `udp`.
     pub fn protocol_name(&self) -> &'static str {
         match self.protocol {
             Protocol::Http => "http",
@@ -59,7 +59,7 @@ impl RouteId {
         self.endpoint.by(self.protocol)
     }
 
-    /// The other route with the same [`RouteId::key`]: UDP for TCP, and TCP for UDP.
+    /// Returns the other route with the same [`RouteId::key`]: UDP for TCP, and TCP for UDP. An HTTP route has none.
     pub fn sibling(&self) -> Option<RouteId> {
         (self.protocol == Protocol::Tcp).then(|| RouteId { is_udp: !self.is_udp, ..self.clone() })
     }

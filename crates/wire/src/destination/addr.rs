@@ -9,26 +9,27 @@ use http::{HeaderMap, HeaderValue};
 use crate::headers::DESTINATION;
 use crate::key::{LISTENER, RELAY_SEPARATOR, split_relayed};
 
-/// RFC 1035, section 2.3.4.
+/// Maximum length of a host name (RFC 1035, section 2.3.4).
 const MAX_NAME: usize = 253;
 /// Maximum length of a DNS label (RFC 1035, section 2.3.4).
 pub const MAX_LABEL: usize = 63;
 
-/// `HOST:PORT` for a TCP connection, or `PORT` for an HTTP request, whose listener has one host.
+/// The address that a client names: `HOST:PORT` for a TCP connection, or `PORT` for an HTTP request, whose listener has
+/// one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DestinationAddr {
-    /// `None` for HTTP.
+    /// The host, which is `None` for an HTTP request.
     pub host: Option<DestinationHost>,
-    /// Never 0.
+    /// The port, which is never 0.
     pub port: u16,
 }
 
 /// The host of a [`DestinationAddr`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum DestinationHost {
-    /// Never an IPv4-mapped address.
+    /// An IP address, which is never an IPv4-mapped one.
     Ip(IpAddr),
-    /// In lowercase, without a trailing dot. No resolver takes it for an IP address.
+    /// A host name in lowercase, without a trailing dot. No resolver takes it for an IP address.
     Name(Box<str>),
 }
 
@@ -38,7 +39,7 @@ pub enum DestinationHost {
 pub struct InvalidDestination(pub(super) &'static str);
 
 impl DestinationAddr {
-    /// The destination of an HTTP request for `PORT--NAME`, and the rest of the host. `None` if it has another form.
+    /// Splits a host of the form `PORT--NAME` into its destination and the rest. Returns `None` if it has another form.
     pub fn split_port_host(host: &str) -> Option<(Result<DestinationAddr, InvalidDestination>, &str)> {
         let (digits, name) = host.split_at(host.bytes().take_while(u8::is_ascii_digit).count());
         if digits.is_empty() {
@@ -53,17 +54,21 @@ impl DestinationAddr {
         DestinationAddr::from_wire(headers.get(DESTINATION)?.to_str().ok()?).ok()
     }
 
-    /// Sets [`DESTINATION`].
+    /// Appends [`DESTINATION`]. The caller must have removed any earlier value, since [`DestinationAddr::of`] reads the
+    /// first.
     pub fn write(&self, headers: &mut HeaderMap) {
-        headers.extend(HeaderValue::try_from(self.to_string()).map(|value| (DESTINATION, value)));
+        if let Ok(value) = HeaderValue::try_from(self.to_string()) {
+            headers.append(DESTINATION, value);
+        }
     }
 
     /// Adds the destination to a stream for another node.
     pub fn write_relayed(&self, headers: &mut HeaderMap) {
         let listener = headers.remove(LISTENER);
         let listener = listener.as_ref().and_then(|listener| listener.to_str().ok()).unwrap_or_default();
-        let value = HeaderValue::try_from(format!("{listener}{RELAY_SEPARATOR}{self}"));
-        headers.extend(value.map(|value| (LISTENER, value)));
+        if let Ok(value) = HeaderValue::try_from(format!("{listener}{RELAY_SEPARATOR}{self}")) {
+            headers.insert(LISTENER, value);
+        }
     }
 
     /// Takes the destination out of another node's stream. [`DESTINATION`] is removed unread, since earlier nodes pass
@@ -78,6 +83,7 @@ impl DestinationAddr {
         Ok(Some(destination))
     }
 
+    /// Parses `PORT` or `HOST:PORT`.
     fn from_wire(text: &str) -> Result<DestinationAddr, InvalidDestination> {
         parse_port(text).map(|port| DestinationAddr { host: None, port }).or_else(|_| text.parse())
     }
@@ -137,6 +143,7 @@ pub(super) fn parse_name(text: &str) -> Result<Box<str>, InvalidDestination> {
     Ok(name.into())
 }
 
+/// Parses a port in its one spelling, without a sign or leading zeros.
 pub(super) fn parse_port(text: &str) -> Result<u16, InvalidDestination> {
     match text.parse() {
         Ok(port) if !text.starts_with(['0', '+']) => Ok(port),

@@ -8,8 +8,8 @@ use ipnet::IpNet;
 
 use super::addr::{DestinationAddr, DestinationHost, InvalidDestination, parse_name, parse_port, split_port};
 
-/// Addresses that lead to the agent's own machine or to a cloud's metadata service, or that are not unicast. Only an
-/// exact name, or a network within one of these ranges, permits them.
+/// The addresses that lead to the agent's own machine or to a cloud's metadata service, or that are not unicast. Only
+/// an exact name, or a network within one of these ranges, permits them.
 static RESTRICTED: LazyLock<[IpNet; 12]> = LazyLock::new(|| {
     [
         "0.0.0.0/8",
@@ -17,21 +17,21 @@ static RESTRICTED: LazyLock<[IpNet; 12]> = LazyLock::new(|| {
         "169.254.0.0/16",
         "224.0.0.0/4",
         "255.255.255.255/32",
-        // Includes `::`, `::1` and the IPv4-compatible addresses (RFC 4291, section 2.5.5.1).
+        // This range includes `::`, `::1` and the IPv4-compatible addresses (RFC 4291, section 2.5.5.1).
         "::/96",
         "fe80::/10",
         "ff00::/8",
-        // The loopback and link-local ranges through NAT64 (RFC 6052).
+        // NAT64 maps these two to the loopback and link-local ranges (RFC 6052).
         "64:ff9b::7f00:0/104",
         "64:ff9b::a9fe:0/112",
-        // The metadata services of AWS and Alibaba Cloud.
+        // These are the metadata services of AWS and Alibaba Cloud.
         "fd00:ec2::254/128",
         "100.100.100.200/32",
     ]
     .map(|range| range.parse().expect("a constant network is valid"))
 });
 
-/// Items of the form `HOST:PORTS`. A destination is allowed if any one matches.
+/// An allow list with items of the form `HOST:PORTS`. A destination is allowed if any item matches it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DestinationList(Vec<Rule>);
 
@@ -56,20 +56,26 @@ impl DestinationList {
 
     /// Parses a list. The error has the position of the invalid item.
     pub fn parse(items: &[String]) -> Result<DestinationList, (usize, InvalidDestination)> {
-        let parse = |(i, item): (usize, &String)| match i {
-            ..Self::MAX_ITEMS => Rule::parse(item).map_err(|error| (i, error)),
-            _ => {
-                Err((i, InvalidDestination("exceeds the limit of 1024 items; use networks and port ranges")))
+        let mut rules = Vec::new();
+        for (i, item) in items.iter().enumerate() {
+            if i >= Self::MAX_ITEMS {
+                return Err((
+                    i,
+                    InvalidDestination("exceeds the limit of 1024 items; use networks and port ranges"),
+                ));
             }
-        };
-        items.iter().enumerate().map(parse).collect::<Result<_, _>>().map(DestinationList)
+            rules.push(Rule::parse(item).map_err(|error| (i, error))?);
+        }
+        Ok(DestinationList(rules))
     }
 
-    /// The one host that all items name, as an HTTP listener's must.
+    /// Returns the host if all items name the same single one, as those of an HTTP listener must.
     pub fn only_host(&self) -> Option<DestinationHost> {
         let first = &self.0.first()?.hosts;
+        if self.0.iter().any(|rule| rule.hosts != *first) {
+            return None;
+        }
         match first {
-            _ if self.0.iter().any(|rule| rule.hosts != *first) => None,
             Hosts::Name(name) => Some(DestinationHost::Name(name.clone())),
             Hosts::Network(net) if net.prefix_len() == net.max_prefix_len() => {
                 Some(DestinationHost::Ip(net.addr()))
@@ -172,7 +178,7 @@ impl Hosts {
         }
     }
 
-    /// `name` is the one that resolved to `ip`.
+    /// Whether `ip` may be dialed. `name` is the name that resolved to it, or `None` if the client named the address.
     fn permits(&self, name: Option<&str>, ip: IpAddr) -> bool {
         let mut restricted = RESTRICTED.iter().filter(|range| range.contains(&ip));
         let has_name = name.is_some_and(|name| self.matches_name(name));

@@ -1,4 +1,6 @@
 //! Destinations: addresses behind a listener that the client names.
+//!
+//! `addr.rs` parses one destination and carries it in headers. `list.rs` decides which destinations are allowed.
 
 mod addr;
 mod list;

@@ -1,3 +1,5 @@
+//! Tests of the parsing of destinations, and of allow lists.
+
 use std::net::{IpAddr, Ipv4Addr};
 
 use http::HeaderMap;

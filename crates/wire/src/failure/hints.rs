@@ -1,7 +1,7 @@
 //! The next step that the JSON body of an error suggests to its client.
 //!
-//! A hint depends only on the error code, so it reveals nothing more than the code does. An error whose cause the code does
-//! not determine has none. The [catalog](super::catalog) has the longer advice for operators.
+//! A hint depends only on the error code, so it reveals nothing more than the code does. An error whose cause the code
+//! does not determine has none. The [catalog](super::catalog) has the longer advice for operators.
 
 const RETRY_OR_REPORT: &str = "try again; if it keeps happening, send the request ID to the site's owner";
 const RETRY_LATER: &str = "try again after the time in Retry-After";

@@ -1,5 +1,6 @@
-//! Errors that an agent returns in place of a service's response. The agent responds from this table, and the node
-//! uses it for logs and metrics. The [`catalog`] documents these codes and the node's.
+//! Errors that an agent returns in place of a service's response. The agent responds from this table, and the node uses
+//! it for logs and metrics. The [`catalog`] documents these codes and the node's, and `hints.rs` has the short advice
+//! that [`body`] gives a client.
 
 pub mod catalog;
 mod hints;
@@ -15,9 +16,9 @@ use crate::framing::BadFraming;
 pub enum AgentFailure {
     /// The request's framing is ambiguous, or an upgrade has a body.
     Framing(BadFraming),
-    /// CONNECT to an HTTP listener.
+    /// A CONNECT request is for an HTTP listener.
     NotTcp,
-    /// An HTTP request to a TCP listener.
+    /// An HTTP request is for a TCP listener.
     NotHttp,
     /// The path escapes the listener's base path.
     PathOutside,
@@ -69,7 +70,7 @@ pub enum AgentFailure {
     Draining,
 }
 
-/// The response and the log hint for a [`AgentFailure`].
+/// The response and the log hint for an [`AgentFailure`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Row {
     /// The response status.
@@ -78,16 +79,16 @@ pub struct Row {
     pub code: &'static str,
     /// The message for the client: `error` in the JSON body.
     pub message: &'static str,
-    /// A one-line remedy for the agent's log and inspector. Empty if the client is at fault.
+    /// A one-line remedy for the agent's log and inspector. It is empty if the client is at fault.
     pub hint: &'static str,
 }
 
-/// The challenge of a listener's `basic_auth`. It is not a [`AgentFailure`], since it says nothing about the service.
+/// The challenge of a listener's `basic_auth`. It is not an [`AgentFailure`], since it says nothing about the service.
 pub const LOGIN_REQUIRED: Row =
     row(StatusCode::UNAUTHORIZED, "login_required", "log in with user and password", "");
 
 impl AgentFailure {
-    /// All failures.
+    /// Every failure, for lookups by code. A new variant must be added here.
     pub const ALL: [AgentFailure; 29] = [
         AgentFailure::Framing(BadFraming::Length),
         AgentFailure::Framing(BadFraming::UpgradeWithBody),
@@ -142,7 +143,7 @@ impl AgentFailure {
                 "the body of a request for an upgrade is too large",
                 "",
             ),
-            // 400, not 502: nothing failed, and no other agent would do better.
+            // The status is 400 rather than 502, since nothing failed and no other agent would do better.
             AgentFailure::NotTcp => {
                 row(bad_request, "endpoint_not_tcp", "endpoint serves HTTP, not TCP connections", "")
             }
@@ -298,13 +299,13 @@ pub struct BodyFields<'a> {
     pub endpoint: Option<&'a str>,
     /// Where an agent that has dialed the proxy port should connect.
     pub agent_url: Option<&'a str>,
-    /// What would prevent the error, in place of the usual hint for its code.
+    /// Advice that replaces the usual hint for the error's code.
     pub hint: Option<&'a str>,
     /// The request's ID, which the client may have chosen.
     pub request_id: Option<&'a HeaderValue>,
 }
 
-/// The JSON body of an error response from a node or an agent. `message` and `code` must not need escaping.
+/// Builds the JSON body of an error response from a node or an agent. `message` and `code` must not need escaping.
 pub fn body(message: &str, code: &str, fields: BodyFields<'_>) -> String {
     let mut body = format!("{{\"error\":\"{message}\",\"code\":\"{code}\"");
     if let Some(gone) = fields.gone {

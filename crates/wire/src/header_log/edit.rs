@@ -14,7 +14,7 @@ pub enum Edit {
 }
 
 impl Edit {
-    /// The header that it edits.
+    /// Returns the name of the edited header.
     #[inline]
     pub fn name(&self) -> &HeaderName {
         match self {
@@ -22,7 +22,7 @@ impl Edit {
         }
     }
 
-    /// The header and value that it adds, if any.
+    /// Returns the header and value that the edit adds, if any.
     #[inline]
     pub fn added(&self) -> Option<(&HeaderName, &HeaderValue)> {
         match self {
@@ -31,7 +31,7 @@ impl Edit {
         }
     }
 
-    /// The header whose earlier values it discards, if any.
+    /// Returns the header whose earlier values the edit discards, if any.
     #[inline]
     pub fn replaced(&self) -> Option<&HeaderName> {
         match self {

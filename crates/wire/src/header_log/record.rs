@@ -26,24 +26,25 @@ pub enum Foreign {
     Tried,
     /// The author belongs to an endpoint that the client's token does not permit.
     NotPermitted,
-    /// The author belongs to an endpoint that a plugin has left for one in other hands: in another tenant, or the only one
-    /// of the two that the client's token permits. Only its credentials are withheld.
+    /// The author belongs to an endpoint that a plugin has left for one in other hands. The new endpoint is in another
+    /// tenant, or is the only one of the two that the client's token permits. Only the author's credentials are
+    /// withheld.
     Left,
 }
 
 /// What is known about an added value. It decides whether the value of a [`Foreign`] author is withheld.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Provenance {
-    /// The value is a credential, by its name, its form or the plugin's secrets.
+    /// Whether the value is a credential, by its name, its form or the plugin's secrets.
     pub is_credential: bool,
-    /// The value was in effect for an earlier attempt, and precedes the checkpoint of this one.
+    /// Whether the value was in effect for an earlier attempt, and precedes the checkpoint of this one.
     pub is_inherited: bool,
 }
 
 /// The party that the client's `Authorization` is meant for. A later variant takes precedence over an earlier one.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PasswordOwner {
-    /// No guard has claimed it.
+    /// No guard has claimed the header, so it is the service's.
     #[default]
     Service,
     /// The listener of an earlier attempt checks passwords.
@@ -60,6 +61,7 @@ pub struct Position(usize);
 #[derive(Debug, Clone, Default)]
 pub struct HeaderLog {
     pub(super) entries: Vec<Entry>,
+    /// The authors whose values are not meant for the current endpoint, each with the reason.
     pub(super) foreign: Vec<(Author, Foreign)>,
     /// The headers that the authors of other attempts have replaced or removed. A skipped fallback counts too.
     /// It is `None` until there is another attempt.
@@ -91,7 +93,8 @@ impl Entry {
         }
     }
 
-    /// The header that a guard has replaced or removed. The node's own edits guard nothing.
+    /// Returns the header that this entry replaces or removes, if its author is a guard. The node's own edits guard
+    /// nothing.
     pub(super) fn guarded(&self) -> Option<&HeaderName> {
         if self.author == Author::Node {
             return None;
@@ -121,8 +124,8 @@ impl HeaderLog {
         }
     }
 
-    /// Records the edits of an auth service that has allowed the request, in place of its earlier values. Each comes with
-    /// whether its value is known to be a credential.
+    /// Records the edits of an auth service that has allowed the request, in place of its earlier values. Each comes
+    /// with whether its value is known to be a credential.
     pub fn record_auth_edits(&mut self, entry: usize, edits: Vec<(Edit, bool)>) {
         let author = Author::AuthService(entry);
         self.restart(author);
@@ -161,12 +164,12 @@ impl HeaderLog {
         }
     }
 
-    /// The present end of the log.
+    /// Returns the current end of the log.
     pub fn position(&self) -> Position {
         Position(self.entries.len())
     }
 
-    /// The log of the next attempt, which returns to `checkpoint` and so undoes the later edits.
+    /// Returns the log of the next attempt, which goes back to `checkpoint` and so undoes the later edits.
     pub fn fork(&self, checkpoint: Position) -> HeaderLog {
         let mut next = HeaderLog { foreign: self.foreign.clone(), ..HeaderLog::default() };
         for (at, entry) in self.entries.iter().enumerate().take(checkpoint.0) {
@@ -180,7 +183,8 @@ impl HeaderLog {
         next
     }
 
-    /// Takes over what another attempt has done for good: it has replaced headers, and recognized a password.
+    /// Takes over the lasting effects of another attempt: the headers that it has replaced, and its claim on the
+    /// password.
     pub fn keep_effects_of(&mut self, other: &HeaderLog) {
         self.replaced_earlier.get_or_insert_default().extend(other.guarded_names().cloned());
         self.claim_password(other.password_owner);
@@ -201,7 +205,7 @@ impl HeaderLog {
         self.entries.iter().filter_map(Entry::edit).any(|edit| edit.name() == name)
     }
 
-    /// The edits from this position on, each with whether it is withheld.
+    /// Returns the edits from `start` on, each with whether it is withheld.
     pub fn edits_since(&self, start: Position) -> impl Iterator<Item = (&Edit, bool)> {
         let entries = self.entries.iter().enumerate().skip(start.0);
         entries.filter_map(|(at, entry)| Some((entry.edit()?, self.is_withheld(at))))

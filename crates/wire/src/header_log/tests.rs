@@ -1,4 +1,5 @@
-//! Properties of [`HeaderLog::view`] on generated logs. The expected results are the rules of docs/reference/plugin-api.md.
+//! Properties of [`HeaderLog::view`] on generated logs. The expected results are the rules of
+//! docs/reference/plugin-api.md.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 use http::header::{AUTHORIZATION, COOKIE};

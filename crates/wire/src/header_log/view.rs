@@ -16,7 +16,7 @@ use super::record::{Author, Change, Entry, Foreign, HeaderLog, PasswordOwner, Pr
 use crate::header_alias::is_same_header;
 use crate::headers::{FORWARDED_PREFIX, is_basic_auth, is_not_forwarded, is_set_by_node, remove_if};
 
-/// Headers that carry no identity, and that the next service needs even if the first did not. The node has its own
+/// The headers that carry no identity, and that the next service needs even if the first did not. The node has its own
 /// rules for forwarding headers and request IDs.
 const STANDARD: [&str; 23] = [
     "accept",
@@ -59,7 +59,7 @@ pub enum Recipient {
 }
 
 impl Recipient {
-    /// Whether it gets the client's own value of this header, whatever others have put in its place.
+    /// Whether the recipient gets the client's own value of this header, whatever others have put in its place.
     fn verifies(self, name: &HeaderName) -> bool {
         matches!(self, Recipient::Policy | Recipient::AuthService(_))
             && (name == AUTHORIZATION || name == COOKIE)
@@ -95,7 +95,8 @@ impl HeaderLog {
         self.view_and_report(headers, recipient, |_| {})
     }
 
-    /// Like [`HeaderLog::view`], and reports each dropped header that is another spelling of one that a guard replaces.
+    /// Builds the [view](HeaderLog::view), and reports each dropped header that is another spelling of one that a guard
+    /// replaces.
     pub fn view_and_report(
         &self,
         mut headers: HeaderMap,
@@ -116,7 +117,7 @@ impl HeaderLog {
         headers
     }
 
-    /// Like [`HeaderLog::view`], but leaves the client's headers with the caller, and copies them only if they change.
+    /// Builds the [view](HeaderLog::view) from borrowed headers, which are copied only if they may change.
     pub fn borrowed_view<'h>(&self, client: &'h HeaderMap, recipient: Recipient) -> Cow<'h, HeaderMap> {
         if self.may_change_view(recipient) {
             Cow::Owned(self.view(client.clone(), recipient))
@@ -141,7 +142,8 @@ impl HeaderLog {
         }
     }
 
-    /// Completes a service's view. The policies' edits come last, so that they can replace the node's forwarding headers.
+    /// Completes a service's view. The policies' edits come last, so that they can replace the node's forwarding
+    /// headers.
     pub fn apply_policy_edits(&self, headers: &mut HeaderMap) {
         for (at, entry) in self.entries.iter().enumerate() {
             if let (Author::Policy(_), Some(edit)) = (entry.author, entry.edit())
@@ -152,7 +154,8 @@ impl HeaderLog {
         }
     }
 
-    /// The client's password, if the service's view lacks it but a listener that checks passwords may still get it.
+    /// Returns the client's password if the service's view lacks it, but a listener that checks passwords may still get
+    /// it.
     pub fn password_for_listener<'h>(&self, client: &'h HeaderMap) -> Option<&'h HeaderValue> {
         let value = client.get(AUTHORIZATION)?;
         let mut is_hidden = self.replaced_earlier().any(|name| name == AUTHORIZATION);
@@ -176,6 +179,8 @@ impl HeaderLog {
         let entry = &self.entries[at];
         let Some(edit) = entry.edit() else { return false };
         let is_of_policy = matches!(entry.author, Author::Policy(_));
+
+        // A restart cancels the earlier edits of a policy, and the earlier values of an auth service.
         let is_outdated = match entry.author {
             Author::Node | Author::Plugin(_) => false,
             Author::AuthService(_) if edit.added().is_none() => false,
@@ -184,9 +189,10 @@ impl HeaderLog {
         let Some((_, reason)) = self.foreign.iter().find(|(author, _)| *author == entry.author) else {
             return is_outdated;
         };
+
         // A guard still guards a request to which it adds nothing. Only the removals for an earlier service are undone.
         let Some((name, value)) = edit.added() else {
-            return is_outdated || is_of_policy && *reason == Foreign::Tried;
+            return is_outdated || (is_of_policy && *reason == Foreign::Tried);
         };
         let mut provenance = entry.provenance;
         provenance.is_credential |= looks_like_credential(name.as_str(), value.as_bytes());
@@ -202,7 +208,8 @@ impl HeaderLog {
 impl<'a> Scope<'a> {
     fn new(log: &'a HeaderLog, recipient: Recipient) -> Scope<'a> {
         let mut entries = log.entries.as_slice();
-        // An auth service that is asked again gets the headers that it first allowed, not its own response or later edits.
+        // An auth service that is asked again gets the headers that it first allowed, not its own response or later
+        // edits.
         if let Recipient::AuthService(own) = recipient
             && let Some(first) =
                 entries.iter().position(|entry| is_restart_of(entry, Author::AuthService(own)))
@@ -213,7 +220,7 @@ impl<'a> Scope<'a> {
         Scope { log, recipient, entries, passed: passed.unwrap_or(0) }
     }
 
-    /// Whether the client's values of this header go before the edits are replayed.
+    /// Whether the client's values of this header are removed before the edits are replayed.
     fn hides_clients(&self, name: &HeaderName) -> bool {
         if self.recipient.verifies(name) {
             return false;
@@ -227,7 +234,8 @@ impl<'a> Scope<'a> {
         if is_claimed && name == AUTHORIZATION {
             return true;
         }
-        // The new endpoint's guards read the client's value, as they would in a first attempt.
+        // Only the service loses what an earlier attempt has replaced. The new endpoint's guards read the client's
+        // value, as they would in a first attempt.
         if is_service && self.log.replaced_earlier().any(|replaced| stays_replaced(name, replaced)) {
             return true;
         }
@@ -257,7 +265,8 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Each pass of the policies gives the reserved headers back to the auth services, whoever has set them before.
+    /// Applies the edits of auth services. Each pass of the policies gives the reserved headers back to those services,
+    /// whoever has set them before.
     fn replay_auth_services(&self, headers: &mut HeaderMap) {
         let mut edits: Vec<&Edit> = Vec::new();
         let mut has_plugins_authorization = false;
@@ -275,14 +284,17 @@ impl<'a> Scope<'a> {
                 _ => {}
             }
         }
+
         // An auth service that is asked again must not undo a plugin's credential for the service.
         if has_plugins_authorization {
             edits.retain(|edit| edit.name() != AUTHORIZATION);
         }
-        // Nor must it bring back a cookie that a plugin has removed from its result.
+        // An auth service that is asked again must not bring back a cookie that a plugin has removed from its result.
         if has_plugins_cookies {
             edits.retain(|edit| edit.name() != COOKIE);
         }
+
+        // All reserved headers are removed before any is set, so that one service's reservation spares another's value.
         for edit in &edits {
             if let Edit::Remove(reserved) = edit {
                 remove_if(headers, |name| is_same_header(name, reserved));
@@ -295,7 +307,7 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// The edit at this position and its author, unless it has no effect for the recipient.
+    /// Returns the edit at this position and its author, unless the edit has no effect for the recipient.
     fn effective(&self, at: usize) -> Option<(Author, &'a Edit)> {
         let entry = &self.entries[at];
         let edit = entry.edit()?;
@@ -306,8 +318,8 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// Whether the client's `name` stays away although the edit that `replaced` a header is undone or withheld. Otherwise the
-/// next service would get a forged identity, or a credential that was meant for the guard.
+/// Whether the client's `name` stays away although the edit that `replaced` a header is undone or withheld. Otherwise
+/// the next service would get a forged identity, or a credential that was meant for the guard.
 fn stays_replaced(name: &HeaderName, replaced: &HeaderName) -> bool {
     if name == replaced { !STANDARD.contains(&name.as_str()) } else { is_alias(name, replaced) }
 }

@@ -1,4 +1,4 @@
-//! Incremental body decoder (RFC 9112, sections 6 and 7).
+//! An incremental decoder for bodies (RFC 9112, sections 6 and 7).
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use http::HeaderMap;
@@ -37,7 +37,7 @@ pub enum BodyError {
     TrailersTooLarge,
 }
 
-/// Decoder state for the remainder of a body.
+/// The state of decoding the remainder of a body.
 #[derive(Debug, Default)]
 pub enum Decoder {
     /// The body is complete or absent.
@@ -45,22 +45,23 @@ pub enum Decoder {
     Done,
     /// This many bytes remain, at least one.
     Length(u64),
-    /// The chunked transfer coding.
+    /// The body has the chunked transfer coding.
     Chunked(Chunked),
-    /// Raw bytes until the connection closes.
+    /// The body is all bytes until the connection closes.
     Raw,
 }
 
-/// Chunked decoder state.
+/// The state of decoding a chunked body.
 #[derive(Debug, Default)]
 pub struct Chunked {
     next: Next,
-    /// Bytes of extensions so far.
+    /// The total length of the chunk extensions so far.
     extensions: usize,
-    /// See [`Decoder::chunked_response`].
+    /// Whether padded chunk sizes and long extensions are accepted, as by [`Decoder::chunked_response`].
     lenient: bool,
 }
 
+/// The part of a chunked body that is expected next.
 #[derive(Debug, Default)]
 enum Next {
     /// A chunk-size line.
@@ -75,7 +76,7 @@ enum Next {
 }
 
 impl Decoder {
-    /// A decoder for a body with this framing.
+    /// Creates a decoder for a body with this framing.
     pub fn new(framing: Framing) -> Decoder {
         match framing {
             Framing::Absent | Framing::Length(0) => Decoder::Done,
@@ -84,8 +85,8 @@ impl Decoder {
         }
     }
 
-    /// A decoder for a chunked response. Unlike a request's, it accepts chunk sizes that are padded with spaces or
-    /// zeros, as some servers write them, and long extensions.
+    /// Creates a decoder for a chunked response. Unlike a request's, it accepts chunk sizes that are padded with spaces
+    /// or zeros, as some servers write them, and long extensions.
     pub fn chunked_response() -> Decoder {
         Decoder::Chunked(Chunked { lenient: true, ..Chunked::default() })
     }
@@ -95,7 +96,8 @@ impl Decoder {
         matches!(self, Decoder::Done)
     }
 
-    /// Read size hint: the bytes known to be outstanding. Zero only if the body is done.
+    /// Returns the number of bytes that are known to be outstanding, as a hint for the size of the next read. It is
+    /// zero only if the body is done.
     pub fn left(&self) -> u64 {
         match self {
             Decoder::Done => 0,
@@ -109,7 +111,8 @@ impl Decoder {
     pub fn take(&mut self, read: &mut BytesMut) -> Result<Option<Chunk>, BodyError> {
         match self {
             Decoder::Done => Ok(Some(Chunk::End)),
-            Decoder::Raw => Ok((!read.is_empty()).then(|| Chunk::Data(read.split().freeze()))),
+            Decoder::Raw if read.is_empty() => Ok(None),
+            Decoder::Raw => Ok(Some(Chunk::Data(read.split().freeze()))),
             Decoder::Length(left) => {
                 let data = data(left, read);
                 if *left == 0 {
@@ -185,31 +188,38 @@ impl Chunked {
         let max_line = if self.lenient { MAX_EXTENSIONS } else { MAX_CHUNK_LINE };
         let prefix = &read[..read.len().min(max_line)];
         let digits = prefix.iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
-        if digits > MAX_DIGITS && !self.lenient || digits == 0 && !prefix.is_empty() {
+        if (digits > MAX_DIGITS && !self.lenient) || (digits == 0 && !prefix.is_empty()) {
             return Err(BodyError::Malformed);
         }
         let Some(newline) = memchr::memchr(b'\n', prefix) else {
             return if prefix.len() == max_line { Err(BodyError::Malformed) } else { Ok(None) };
         };
+
         // Some parsers end the line at a bare LF and others treat it as part of an extension, which enables smuggling.
         let line = prefix[..newline].strip_suffix(b"\r").ok_or(BodyError::Malformed)?;
         let (length, extension) = line.split_at(digits);
         let is_padding = self.lenient && extension.iter().all(|byte| matches!(byte, b' ' | b'\t'));
         let extension = if is_padding { &[] } else { extension };
-        let text = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
-        let begins = extension.trim_ascii_start().first();
-        if !extension.iter().all(text) || !extension.is_empty() && begins != Some(&b';') {
+        if !is_valid_extension(extension) {
             return Err(BodyError::Malformed);
         }
         self.extensions += extension.len();
         if self.extensions > MAX_EXTENSIONS {
             return Err(BodyError::Malformed);
         }
+
         let length = std::str::from_utf8(length).ok().and_then(|text| u64::from_str_radix(text, 16).ok());
         Ok(Some((length.ok_or(BodyError::Malformed)?, newline + 1)))
     }
 }
 
+/// Whether the text after a chunk size is empty, or starts with `;` and has no control character but a tab.
+fn is_valid_extension(extension: &[u8]) -> bool {
+    let is_text = |byte: &u8| *byte == b'\t' || !byte.is_ascii_control();
+    extension.is_empty() || (extension.trim_ascii_start().starts_with(b";") && extension.iter().all(is_text))
+}
+
+/// Takes the trailer section from `read`, once all of it has arrived.
 fn trailers(lines: &mut Lines, read: &mut BytesMut) -> Result<Option<Chunk>, BodyError> {
     let end = lines.end(read).map_err(|Malformed| BodyError::Malformed)?;
     if end.unwrap_or(read.len()) > MAX_TRAILERS {

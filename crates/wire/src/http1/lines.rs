@@ -5,20 +5,20 @@
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-/// Incremental search for the empty line. The input may grow between calls, and each byte is scanned once.
+/// An incremental search for the empty line. The input may grow between calls, and each byte is scanned once.
 #[derive(Debug, Default)]
 pub struct Lines {
-    /// Bytes scanned so far.
+    /// The number of bytes scanned so far.
     at: usize,
-    /// Start of the current line.
+    /// The offset at which the current line starts.
     line: usize,
-    /// Number of non-empty lines.
+    /// The number of complete lines before the empty one.
     pub count: usize,
-    /// End of the first line, including its CRLF.
+    /// The offset after the first line's CRLF, once that has arrived.
     pub first: Option<usize>,
 }
 
-/// A line ended with a bare LF.
+/// The error for a line that ends with a bare LF.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Malformed;
 
@@ -47,13 +47,13 @@ impl Lines {
 pub enum HeaderError {
     /// A line is not a valid header.
     Malformed,
-    /// More headers than a `HeaderMap` can hold.
+    /// The section has more headers than a `HeaderMap` can hold.
     TooMany,
 }
 
 /// Parses a complete section of `count` headers plus the empty line. The values share the section's memory.
 pub fn parse_section(section: &Bytes, count: usize) -> Result<HeaderMap, HeaderError> {
-    // Avoids an allocation in the common case.
+    // A buffer on the stack avoids an allocation in the common case.
     const STACK_HEADERS: usize = 32;
     if count <= STACK_HEADERS {
         read(section, &mut [httparse::EMPTY_HEADER; STACK_HEADERS])

@@ -5,13 +5,14 @@
 pub struct Entry {
     /// The value of `x-piko-error`.
     pub code: &'static str,
-    /// The HTTP statuses it comes with, the usual one first. Empty if it never determines a status.
+    /// The HTTP statuses that the code comes with, the usual one first. It is empty if the code never determines a
+    /// status.
     pub statuses: &'static [u16],
-    /// The party that can fix it.
+    /// The party that can fix the error.
     pub owner: Owner,
-    /// The cause.
+    /// The cause of the error.
     pub meaning: &'static str,
-    /// The steps to diagnose or fix it.
+    /// The steps to diagnose or fix the error.
     pub hint: &'static str,
 }
 
@@ -22,13 +23,13 @@ pub enum Owner {
     Client,
     /// The operator of the service and its agent.
     Service,
-    /// Either of the two, depending on the cause.
+    /// The client or the service's operator, depending on the cause.
     ClientOrService,
     /// The issuer of the token.
     TokenIssuer,
     /// The operator of the cluster.
     Cluster,
-    /// The error is part of normal operation.
+    /// No party, because the error is part of normal operation.
     Nobody,
 }
 

@@ -1,4 +1,5 @@
-//! Catalog of every `x-piko-error` code, with its meaning and a troubleshooting hint.
+//! The catalog of every `x-piko-error` code, with its meaning and a troubleshooting hint. `entry.rs` has the record
+//! type, and each other file has one section.
 //!
 //! The admin API shows these texts, and `make docs` generates `docs/reference/errors.md` from them. They may contain
 //! code spans, but no other Markdown.
