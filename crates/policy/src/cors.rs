@@ -14,7 +14,7 @@ const PREFLIGHT_VARY: &str = "origin, access-control-request-method, access-cont
 /// An endpoint's compiled CORS policy.
 pub(crate) struct Cors {
     pub(crate) rule: Rule,
-    /// `None` allows any origin.
+    /// The allowed origins, or `None` if any origin is allowed.
     origins: Option<Vec<OriginPattern>>,
     methods: AllowList,
     headers: AllowList,
@@ -25,13 +25,15 @@ pub(crate) struct Cors {
 
 enum OriginPattern {
     Exact(String),
-    /// The text before and after the `*`.
+    /// A pattern with a `*`, as the text before it and the text after it.
     Subdomains(String, String),
 }
 
 enum AllowList {
-    /// Echoes the request: a literal `*` does not apply with credentials, and never covers `Authorization`.
+    /// Anything is allowed, so the response echoes the request. A literal `*` would not apply with credentials, and
+    /// never covers `Authorization`.
     Any,
+    /// The configured list as a header value, or `None` if the list is empty.
     Only(Option<HeaderValue>),
 }
 
@@ -89,13 +91,13 @@ impl Cors {
             (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, self.credentials.clone()),
             (header::ACCESS_CONTROL_EXPOSE_HEADERS, self.expose.clone()),
         ]) {
-            // Fails only on conversion, and both arguments are already parsed.
+            // The insertion fails only on conversion, and both arguments are already parsed.
             let _ = response.insert_header(name, value);
         }
     }
 
-    /// Adds the request headers that the response depends on to `Vary`. Also without an allowed origin, or a cache would
-    /// serve this response to one.
+    /// Adds the request headers that the response depends on to `Vary`. A response to an origin that is not allowed
+    /// needs them too, or a cache would serve it to an allowed one.
     pub(crate) fn vary(&self, request: &HeaderMap, response: &mut ResponseHeader) {
         let names = match self.origins {
             _ if is_preflight_response(request, response) => PREFLIGHT_VARY,
@@ -178,6 +180,7 @@ fn join(items: &[String]) -> Option<HeaderValue> {
     HeaderValue::from_str(&items.join(", ")).ok().filter(|value| !value.is_empty())
 }
 
+/// Returns those of the headers that have a value.
 fn present<const N: usize>(
     headers: [(HeaderName, Option<HeaderValue>); N],
 ) -> impl Iterator<Item = (HeaderName, HeaderValue)> {

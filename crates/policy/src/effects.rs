@@ -14,44 +14,48 @@ use crate::request::client_address::Distrust;
 use crate::route::webdav::Selection;
 use crate::rule::{Decision, Rule};
 
+/// The results of the steps for one request, across all the endpoints that it has passed.
 #[derive(Clone, Default)]
 pub(crate) struct Effects {
     /// The endpoints that routes led away from.
     pub(crate) via: Vec<SmolStr>,
     /// The prefixes that routes and plugins have removed from the path.
     pub(crate) stripped: String,
-    /// A route has removed one of them, so they are restored in the response.
+    /// Whether a route has removed a part of `stripped`, which must then be restored in the response.
     pub(crate) restores_prefix: bool,
-    /// Empty unless the request has a WebDAV `Destination`.
+    /// Each entry's choice of a route. It is empty unless the request has a WebDAV `Destination`.
     pub(crate) selections: Vec<Selection>,
-    /// The last endpoint's access rules, or else the client's token, allow the request.
+    /// Whether the last endpoint's access rules, or else the client's token, allow the request.
     pub(crate) is_permitted: bool,
-    /// A method of `any_of` or a public route has opened the last endpoint, or the one whose grant it has inherited.
+    /// Whether a method of `any_of` or a public route has opened the last endpoint, or the endpoint whose grant the
+    /// last one has inherited.
     pub(crate) by_policy: bool,
-    /// The request has been at an endpoint that did not permit it, so only its token can permit a plugin's next choice.
+    /// Whether the request has been at an endpoint that did not permit it. Only its token can then permit the endpoint
+    /// that a plugin chooses next.
     pub(crate) was_not_permitted: bool,
-    /// An endpoint on the way has required the token, and the token permits it.
+    /// Whether an endpoint on the way has required the token, and the token permits that endpoint.
     pub(crate) is_admitted_by_token: bool,
-    /// An auth service or a plugin has seen the query, and must see it again if it changes.
+    /// Whether an auth service or a plugin has seen the query, and so must see it again if it changes.
     pub(crate) depends_on_query: bool,
-    /// The verified client, and the name of its method.
+    /// The name of the method that has verified the client, and the client's identity.
     pub(crate) identity: Option<(&'static str, Identity)>,
-    /// The plugins that the file's entries offer as one of several methods, each with an endpoint on the way.
+    /// The plugins that the file's entries offer as one of several methods, as pairs of a plugin and an endpoint.
     pub(crate) alternatives: Vec<(SmolStr, SmolStr)>,
     /// The certificates and passwords that have admitted the request.
     pub(crate) file_credentials: Vec<Arc<FileCredential>>,
-    /// The rate limits that have counted the request, each with the endpoint.
+    /// The rate limits that have counted the request, as pairs of a rule and an endpoint.
     pub(crate) counted: Vec<(SmolStr, EndpointKey)>,
     /// The cookies that renew sessions.
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
-    /// Headers of the error response, which replace the node's defaults.
+    /// The headers of the error response, which replace the node's defaults.
     pub(crate) error_headers: Vec<(HeaderName, HeaderValue)>,
+    /// The CORS policy that applies to the response, which is that of the first endpoint that has one.
     pub(crate) cors: Option<Arc<Cors>>,
     /// The rule for the access log: the one that denied or would have, or else the last that decided.
     pub(crate) rule: Option<(SmolStr, Decision)>,
     /// Why a rule denied a request that has what the rule asks for.
     pub(crate) distrust: Option<Distrust>,
-    /// Every decision, in a simulation.
+    /// Every decision so far. It is `None` unless the request is simulated.
     pub(crate) trace: Option<Vec<Step>>,
 }
 
@@ -60,7 +64,7 @@ pub(crate) struct Effects {
 pub struct Step {
     /// The rule's key, below `proxy.endpoints`.
     pub rule: String,
-    /// `allowed`, `denied`, `not_enforced` or `skipped`.
+    /// The rule's result: `allowed`, `denied`, `not_enforced` or `skipped`.
     pub result: &'static str,
     /// A description of the rule.
     pub detail: String,
@@ -79,6 +83,7 @@ impl Effects {
         }
     }
 
+    /// Adds cookies to the response, except those that it already gets.
     pub(crate) fn add_cookies(&mut self, cookies: impl Iterator<Item = (HeaderName, HeaderValue)>) {
         for cookie in cookies {
             if !self.response_headers.contains(&cookie) {
@@ -89,6 +94,7 @@ impl Effects {
 
     /// Records a decision for the access log and for simulations.
     pub(crate) fn note(&mut self, rule: &Rule, decision: Decision) {
+        // The access log keeps a violation that was not enforced, even if a later rule allows the request.
         let hides_violation =
             decision == Decision::Allowed && matches!(self.rule, Some((_, Decision::NotEnforced)));
         if !hides_violation {
@@ -97,6 +103,7 @@ impl Effects {
         self.trace(rule, decision.as_str());
     }
 
+    /// Records a rule's result if the request is simulated.
     pub(crate) fn trace(&mut self, rule: &Rule, result: &'static str) {
         if let Some(steps) = &mut self.trace {
             steps.push(Step { rule: rule.name.to_string(), result, detail: rule.summary.clone() });

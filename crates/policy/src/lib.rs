@@ -2,9 +2,9 @@
 //! through. The node, `piko explain` and `piko config test` all call this code.
 //!
 //! A [`PolicySet`] is the compiled form of `proxy.endpoints`. [`resolve`] finds a request's tenant and endpoint, and an
-//! [`Evaluation`] takes it through the steps that `steps/mod.rs` lists. It appends its edits of the request's headers to
-//! a [`piko_wire::header_log::HeaderLog`], and keeps all else that remains to be applied in a [`PolicyState`]. The crate
-//! opens no port, and sees the cluster only through [`Endpoints`].
+//! [`Evaluation`] takes it through the steps that `steps/mod.rs` lists. It appends its edits of the request's headers
+//! to a [`piko_wire::header_log::HeaderLog`], and keeps all else that remains to be applied in a [`PolicyState`]. The
+//! crate opens no port, and sees the cluster only through [`Endpoints`].
 //!
 //! The modules form layers, and each uses only those that are listed before it:
 //!

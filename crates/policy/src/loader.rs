@@ -18,10 +18,11 @@ use crate::set::entry::{DynamicEntry, Entry};
 use crate::set::{PolicySet, Settings};
 use crate::step::Source;
 
-/// The parts of a node that outlive its policies.
+/// The compiler of a node's policies. It holds the state that outlives any one policy set.
 pub struct PolicyLoader {
-    /// Seals login sessions.
+    /// The key that seals login sessions.
     session_key: [u8; 32],
+    /// A second key, which opens sessions but seals none.
     accepted_session_key: Option<[u8; 32]>,
     refresh_owners: Option<Arc<dyn RefreshOwners>>,
     store: Arc<StoreHandle>,
@@ -32,7 +33,7 @@ pub struct PolicyLoader {
 }
 
 impl PolicyLoader {
-    /// Registers the metric of policy decisions.
+    /// Creates a loader, and registers the metric of policy decisions.
     pub fn new(session_key: [u8; 32], store: Arc<StoreHandle>, registry: &Registry) -> PolicyLoader {
         let decisions = counters(
             registry,
@@ -57,7 +58,7 @@ impl PolicyLoader {
         PolicyLoader { refresh_owners: Some(owners), ..self }
     }
 
-    /// Has rate limits start anew for a tenant that takes the ID of a deleted one.
+    /// Provides the list of deleted tenants, so that rate limits start anew for a tenant that reuses such an ID.
     #[must_use]
     pub fn with_revocations(self, revocations: Arc<ArcSwap<RevocationList>>) -> PolicyLoader {
         PolicyLoader { revocations, ..self }
@@ -69,7 +70,7 @@ impl PolicyLoader {
         PolicyLoader { accepted_session_key: key, ..self }
     }
 
-    /// A loader for checks outside a node.
+    /// Returns a loader for checks outside a node.
     pub fn detached() -> PolicyLoader {
         let registry = Registry::new();
         PolicyLoader::new(rand::random(), Arc::new(StoreHandle::new(&registry)), &registry)
@@ -78,7 +79,7 @@ impl PolicyLoader {
     /// Compiles the policies and reads their files. Unchanged logins keep the state that they have in `previous`.
     ///
     /// # Errors
-    /// If a file cannot be used.
+    /// Fails if a file cannot be read or is invalid.
     pub fn load(&self, settings: Settings<'_>, previous: Option<&PolicySet>) -> Result<PolicySet, Invalid> {
         let mut loaded = Loaded::default();
         let mut set = self.build(&settings, Some(&mut loaded))?;
@@ -108,7 +109,7 @@ impl PolicyLoader {
     /// Compiles a validated entry that names no file.
     ///
     /// # Errors
-    /// If a value is invalid.
+    /// Fails if a value is invalid.
     pub fn dynamic_entry(&self, pattern: &str, config: &EndpointConfig) -> Result<DynamicEntry, Invalid> {
         let loaded = &mut *self.dynamic_methods.lock();
         let entry = Entry::new(&mut Source {
@@ -133,11 +134,12 @@ impl PolicyLoader {
     /// Compiles the policies for simulations. Opens no file, so secrets need not be present.
     ///
     /// # Errors
-    /// If a value is invalid.
+    /// Fails if a value is invalid.
     pub fn compile(&self, settings: &Settings<'_>) -> Result<PolicySet, Invalid> {
         self.build(settings, None)
     }
 
+    /// Compiles the file's entries into a set without logins. Without `loaded`, it opens no file.
     fn build(&self, settings: &Settings<'_>, mut loaded: Option<&mut Loaded>) -> Result<PolicySet, Invalid> {
         let mut entries = Vec::new();
         for (pattern, config) in settings.endpoints {
@@ -154,18 +156,19 @@ impl PolicyLoader {
     }
 }
 
+/// Returns the filter that keeps, in the sessions of `login`, the claims that any entry's rules read.
 fn claim_filter(login: &str, set: &PolicySet, settings: &Settings<'_>) -> Arc<dyn ClaimFilter> {
     let entries = set.file_entries.iter().chain(settings.dynamic.iter().map(|entry| &entry.0));
     Arc::new(SessionClaims::new(login, entries.flat_map(|entry| &entry.login_rules)))
 }
 
-/// Not the hosts that agents claim: their DNS records could lead a handover elsewhere. Without domains, any host would
-/// pass. Logins with a `callback` need them.
+/// Limits the hosts that logins with a `callback` may hand a session over to.
+///
+/// Hosts that agents claim are left out, since their DNS records could lead a handover elsewhere. Without
+/// `proxy.domains` any host would pass, so the logins get no hosts at all.
 fn restrict_hosts(logins: Logins, Settings { domains, hosts, .. }: Settings<'_>) -> Logins {
-    match domains.is_restricted() {
-        true => {
-            logins.with_hosts(Arc::new(move |host| domains.serves(host) || hosts.endpoint(host).is_some()))
-        }
-        false => logins,
+    if !domains.is_restricted() {
+        return logins;
     }
+    logins.with_hosts(Arc::new(move |host| domains.serves(host) || hosts.endpoint(host).is_some()))
 }

@@ -8,11 +8,11 @@ use smol_str::SmolStr;
 /// A rule's effect on one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Decision {
-    /// It let the request through.
+    /// The rule let the request through.
     Allowed,
-    /// It stopped the request.
+    /// The rule stopped the request.
     Denied,
-    /// It would have denied the request, but has `enforce: false`.
+    /// The rule would have denied the request, but has `enforce: false`.
     NotEnforced,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Rule {
     pub(crate) name: SmolStr,
     /// A description without secrets.
     pub(crate) summary: String,
-    /// Created on first use, so that unused rules add no series.
+    /// The counter of each [`Decision`]. It is created on first use, so that unused rules add no series.
     counters: [OnceLock<IntCounter>; 3],
 }
 
@@ -44,9 +44,10 @@ impl Rule {
         Rule { name: format!("{pattern}.{key}").into(), summary, counters: Default::default() }
     }
 
+    /// Removes the rule's series from the metric.
     pub(crate) fn forget(&self, metric: &IntCounterVec) {
         for decision in [Decision::Allowed, Decision::Denied, Decision::NotEnforced] {
-            // Fails for a series that was never used.
+            // The removal fails for a series that was never used.
             let _ = metric.remove_label_values(&[self.name.as_str(), decision.as_str()]);
         }
     }

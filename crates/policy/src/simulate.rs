@@ -23,11 +23,16 @@ use crate::request::client_address::ClientAddress;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::{Endpoints, ResolvedEndpoint};
 use crate::resolve::domains::{parse_name, parse_tcp_target};
-use crate::resolve::{CustomDomains, RequestHead, Selector, Token, resolve};
+use crate::resolve::{CustomDomains, RequestHead, Resolution, Selector, Token, resolve};
 use crate::set::PolicySet;
 
 /// The methods that [`SimulatedRequest::via`] can name.
 const METHODS: [&str; 6] = ["login", "token", "basic_auth", "client_cert", "forward_auth", "plugin"];
+/// A simulated client always uses TLS.
+const IS_SECURE: bool = true;
+
+/// The result of [`Resolution::bind`]: the client's token, and the endpoint if the request names one.
+type Bound = Result<(Token, Option<ResolvedEndpoint>), Failure>;
 
 /// A request to evaluate. Credentials are assumed to be valid, and rate limits are not consumed.
 #[derive(Debug, Clone, Default)]
@@ -35,17 +40,17 @@ const METHODS: [&str; 6] = ["login", "token", "basic_auth", "client_cert", "forw
 pub struct SimulatedRequest {
     /// The `Host` header.
     pub host: Option<String>,
-    /// The method. Default: GET.
+    /// The request method. Default: GET.
     pub method: Option<String>,
-    /// Path and query. Default: `/`.
+    /// The path and query. Default: `/`.
     pub path: Option<String>,
-    /// A TCP connection rather than an HTTP request.
+    /// Whether to simulate a TCP connection rather than an HTTP request.
     pub tcp: bool,
-    /// The `HOST:PORT` that the client names behind the endpoint. Implies `tcp`.
+    /// The `HOST:PORT` that the client names behind the endpoint. It implies `tcp`.
     pub destination: Option<String>,
     /// The client's address. Without it, IP lists are skipped.
     pub client_ip: Option<IpAddr>,
-    /// Request headers.
+    /// The request headers, as names and values.
     pub headers: Vec<(String, String)>,
     /// The method that the client authenticates with. Default: `login` if there are claims, otherwise none.
     pub via: Option<String>,
@@ -57,7 +62,7 @@ pub struct SimulatedRequest {
 #[derive(Debug, Clone, Serialize)]
 #[non_exhaustive]
 pub struct Verdict {
-    /// The request would be forwarded.
+    /// Whether the request would be forwarded.
     pub allowed: bool,
     /// The rule that decides, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -65,7 +70,7 @@ pub struct Verdict {
     /// The status of the node's own response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub status: Option<u16>,
-    /// The error code of that response.
+    /// The error code of the node's own response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub code: Option<&'static str>,
     /// The headers of a redirect, preflight or fixed response.
@@ -74,7 +79,7 @@ pub struct Verdict {
     /// The endpoint that the request is forwarded to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// The path and query that it is forwarded with.
+    /// The path and query that the request is forwarded with.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
     /// The rules that were evaluated, in order.
@@ -83,11 +88,11 @@ pub struct Verdict {
 
 /// What a simulation runs against: a node, or only its configuration.
 pub struct Simulation<'a> {
-    /// The policies.
+    /// The compiled policies.
     pub set: &'a PolicySet,
-    /// The custom domains.
+    /// The hosts that are assigned to endpoints.
     pub hosts: &'a dyn CustomDomains,
-    /// The listeners.
+    /// The cluster's endpoints and their listeners.
     pub endpoints: &'a dyn Endpoints,
 }
 
@@ -97,17 +102,17 @@ pub struct Simulated {
     pub selection: String,
     /// The tenant that the name is looked up in.
     pub tenant: Option<TenantId>,
-    /// HTTP, or a TCP connection.
+    /// Whether the request was taken as HTTP or as a TCP connection.
     pub protocol: Protocol,
-    /// The client could send a token.
+    /// Whether the client could send a token, which it cannot at a public port or by TLS server name.
     pub takes_token: bool,
-    /// The endpoint that the client asks for.
+    /// The endpoint that the client requests.
     pub requested: Option<ResolvedEndpoint>,
-    /// Where an allowed request goes.
+    /// The endpoint that would serve the request, if it is allowed.
     pub destination: Option<ResolvedEndpoint>,
     /// The endpoints that routes led away from.
     pub via: Vec<SmolStr>,
-    /// The plugins that `any_of` offers as one of its methods, each with an endpoint on the way.
+    /// The plugins that `any_of` offers as one of its methods, as pairs of a plugin and an endpoint.
     pub plugin_methods: Vec<(SmolStr, SmolStr)>,
     /// The address that the client names behind the endpoint.
     pub addr: Option<DestinationAddr>,
@@ -117,18 +122,32 @@ pub struct Simulated {
     pub verdict: Verdict,
 }
 
+/// The way in which a simulated client names its endpoint.
+struct Target<'t> {
+    /// The endpoint of a public port or a TLS server name, which leaves the client no choice.
+    public: Option<&'t EndpointKey>,
+    host: Option<&'t str>,
+    /// The tenant in a name of the form `TENANT/NAME`.
+    tenant: Option<TenantId>,
+    /// The name in `x-piko-endpoint` or in a TCP handshake.
+    name: Option<&'t str>,
+    /// The address that the client names behind the endpoint.
+    addr: Option<DestinationAddr>,
+    protocol: Protocol,
+}
+
 impl Simulation<'_> {
-    /// Admits a request as the node would, up to the plugins. `endpoint` stands for `x-piko-endpoint` or the name in a TCP
-    /// handshake. As `TENANT/NAME`, it also stands for that tenant's domain or token.
+    /// Admits a request as the node would, up to the plugins. `endpoint` stands for `x-piko-endpoint` or the name in a
+    /// TCP handshake. As `TENANT/NAME`, it also stands for that tenant's domain or token.
     ///
     /// # Errors
-    /// Describes invalid input.
+    /// Fails with a description if the input is invalid.
     pub fn run(&self, endpoint: Option<&str>, request: &SimulatedRequest) -> Result<Simulated, String> {
         self.simulate(None, endpoint, request)
     }
 
-    /// Whether a client would be admitted at the public port of an endpoint. An auth service or a plugin is assumed to allow
-    /// it.
+    /// Whether a client would be admitted at the public port of an endpoint. An auth service or a plugin is assumed to
+    /// allow it.
     pub fn allows_public(&self, endpoint: &EndpointKey, client: IpAddr) -> bool {
         let client_ip = Some(client.to_canonical());
         let request =
@@ -136,43 +155,28 @@ impl Simulation<'_> {
         self.simulate(Some(endpoint), None, &request).is_ok_and(|simulated| simulated.verdict.allowed)
     }
 
+    /// Runs the node's phases up to the plugins. `port` is the endpoint whose public port the client has reached, if
+    /// any.
     fn simulate(
         &self,
         port: Option<&EndpointKey>,
         endpoint: Option<&str>,
         request: &SimulatedRequest,
     ) -> Result<Simulated, String> {
-        let via = request.via.as_deref().or((!request.claims.is_empty()).then_some("login"));
-        if let Some(via) = via.filter(|via| !METHODS.contains(via)) {
-            return Err(format!("via: {via:?} is not one of {}", METHODS.join(", ")));
-        }
-        let mut head = head(request)?;
-        let in_path = match &request.path {
-            Some(path) if head.method == http::Method::GET => tcp_endpoint(path),
-            _ => None,
+        let assumed = Assumed {
+            via: assumed_method(request)?,
+            claims: &request.claims,
+            passes_plugins: port.is_some(),
         };
-        let mut addr = None;
-        let in_path = in_path.map(|target| match parse_tcp_target(target) {
-            Ok((name, named @ Some(_))) => {
-                addr = named;
-                &target[..name.as_str().len()]
-            }
-            _ => target,
-        });
-        if let Some(text) = &request.destination {
-            addr = Some(text.parse().map_err(|e| format!("the destination {text:?} {e}"))?);
-        }
-        let is_tcp = request.tcp || in_path.is_some() || addr.is_some();
-        let endpoint = in_path.or(endpoint);
-        // TLS for such a name never reaches HTTP.
-        let server_name = if is_tcp && endpoint.is_some() { endpoint } else { request.host.as_deref() };
-        let public = port.or_else(|| self.hosts.tls_endpoint(server_name?));
-        let host = if public.is_some() { server_name } else { request.host.as_deref() };
-        let (tenant, name) = if public.is_some() { (None, None) } else { split_tenant(endpoint)? };
+        let mut head = head(request)?;
+        let Target { public, host, tenant, name, addr, protocol } =
+            self.target(port, endpoint, request, &head.method)?;
+
+        // Find the tenant and the endpoint.
         let id = name.and_then(|name| parse_name(name).ok());
         let selector = match (public, &id) {
             (Some(key), _) => Selector::Public(key),
-            (None, Some(id)) if is_tcp => Selector::Tcp(id),
+            (None, Some(id)) if protocol == Protocol::Tcp => Selector::Tcp(id),
             _ => Selector::Http,
         };
         if let Some(name) = name {
@@ -182,29 +186,16 @@ impl Simulation<'_> {
         let mut resolution =
             resolve(&self.set.domains, self.hosts, RequestHead { host, headers: &head.headers, selector });
         resolution.tenant = tenant.clone().or(resolution.tenant);
-        let token = (via == Some("token")).then(|| with_tenant(&request.claims, tenant.as_ref()));
-        let assume = || self.set.keys.assume(&head.headers, resolution.tenant.as_ref(), token.as_ref());
-        let bound = resolution.bind(
-            self.set.restrict(selector, resolution.exempt().map_or_else(assume, Ok)),
-            self.set.has_policies(),
-            self.endpoints,
-        );
-        let anonymous = piko_auth::AdmittedRequest::anonymous(resolution.tenant.clone());
-        // What a denied client has asked for.
-        let unbound = resolution.bind(Ok(anonymous), true, self.endpoints);
-        let (asked, requested) = bound
-            .as_ref()
-            .or(unbound.as_ref())
-            .map_or((&resolution.tenant, None), |(token, found)| (&token.admitted.tenant, found.clone()));
+        let token = (assumed.via == Some("token")).then(|| with_tenant(&request.claims, tenant.as_ref()));
+        let bound = self.bind(&resolution, token.as_ref());
+        let (tenant, requested) = self.requested(&resolution, &bound);
         let selection = resolution.describe(&self.set.domains);
-        let tenant = asked.clone();
-        let protocol = if is_tcp || public.is_some() { Protocol::Tcp } else { Protocol::Http };
-        // A simulation stops before the plugins.
+
+        // Prepare the head and the client's address for the policies. A simulation has no plugin that could route a
+        // page.
         let sites =
             Sites { set: self.set, hosts: self.hosts, endpoints: self.endpoints, is_routed: &|_| false };
-        let foreign_page = requested.as_ref().and_then(|to| resolution.foreign_page(&sites, to, true));
-        let mut state = PolicyState::default();
-        state.effects.trace = Some(Vec::new());
+        let foreign_page = requested.as_ref().and_then(|to| resolution.foreign_page(&sites, to, IS_SECURE));
         let addr = addr.or(resolution.port);
         edit_headers(&mut head, |map| {
             map.remove(headers::DESTINATION);
@@ -216,39 +207,125 @@ impl Simulation<'_> {
         if let Some(page) = foreign_page {
             page.withhold(&mut head, &mut client);
         }
-        let result = bound.map_err(Stop::Fail).and_then(|(token, mut destination)| {
-            if self.set.has_policies() {
-                let mut policy_request = self.request(&mut head, host, protocol, &token, &client);
-                let mut edits = HeaderLog::default();
-                let mut evaluation = Evaluation::new(self.set, &mut policy_request, &mut state, &mut edits);
-                evaluation.assumed =
-                    Some(Assumed { via, claims: &request.claims, passes_plugins: port.is_some() });
-                destination = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
+
+        let mut state = PolicyState::default();
+        state.effects.trace = Some(Vec::new());
+        let result = match bound {
+            Ok((token, destination)) => {
+                let mut request = self.request(&mut head, host, protocol, &token, &client);
+                self.admit(&mut request, destination, assumed, &mut state)
             }
-            let found = destination.ok_or(Failure::MissingEndpoint)?;
-            let state = self.set.has_policies().then_some(&state);
-            authorize(&token, state, &found, &head)?;
-            Ok(found)
-        });
+            Err(failure) => Err(Stop::Fail(failure)),
+        };
+
         let failure = if let Err(Stop::Fail(failure)) = result { Some(failure) } else { None };
         let via = state.via().to_vec();
         let plugin_methods = std::mem::take(&mut state.effects.alternatives);
         let verdict = verdict(&result, &head, state);
-        let takes_token = public.is_none();
-        let destination = result.ok();
         Ok(Simulated {
             selection,
             tenant,
             protocol,
-            takes_token,
+            takes_token: public.is_none(),
             requested,
-            destination,
+            destination: result.ok(),
             via,
             plugin_methods,
             addr,
             failure,
             verdict,
         })
+    }
+
+    /// Reads from the input how the client names its endpoint.
+    fn target<'t>(
+        &'t self,
+        port: Option<&'t EndpointKey>,
+        mut endpoint: Option<&'t str>,
+        request: &'t SimulatedRequest,
+        method: &http::Method,
+    ) -> Result<Target<'t>, String> {
+        let mut is_tcp = request.tcp;
+        let mut addr = None;
+        if *method == http::Method::GET
+            && let Some(in_path) = request.path.as_deref().and_then(tcp_endpoint)
+        {
+            is_tcp = true;
+            endpoint = Some(in_path);
+            if let Ok((name, Some(named))) = parse_tcp_target(in_path) {
+                endpoint = Some(&in_path[..name.as_str().len()]);
+                addr = Some(named);
+            }
+        }
+        if let Some(text) = &request.destination {
+            is_tcp = true;
+            addr = Some(text.parse().map_err(|e| format!("the destination {text:?} {e}"))?);
+        }
+
+        // A TLS connection for the server name of a TCP endpoint never reaches HTTP.
+        let host = request.host.as_deref();
+        let server_name = if is_tcp { endpoint.or(host) } else { host };
+        let public = port.or_else(|| self.hosts.tls_endpoint(server_name?));
+        if public.is_some() {
+            return Ok(Target {
+                public,
+                host: server_name,
+                tenant: None,
+                name: None,
+                addr,
+                protocol: Protocol::Tcp,
+            });
+        }
+
+        let (tenant, name) = split_tenant(endpoint)?;
+        let protocol = if is_tcp { Protocol::Tcp } else { Protocol::Http };
+        Ok(Target { public: None, host, tenant, name, addr, protocol })
+    }
+
+    /// Applies `proxy.auth` to a token with these claims, which is assumed to be valid, and finds the listener.
+    fn bind(&self, resolution: &Resolution<'_>, claims: Option<&Map<String, Value>>) -> Bound {
+        let head = resolution.head;
+        let admitted = match resolution.exempt() {
+            Some(anonymous) => Ok(anonymous),
+            None => self.set.keys.assume(head.headers, resolution.tenant.as_ref(), claims),
+        };
+        resolution.bind(self.set.restrict(head.selector, admitted), self.set.has_policies(), self.endpoints)
+    }
+
+    /// Returns the tenant and the endpoint that the client has requested, even if it was denied.
+    fn requested(
+        &self,
+        resolution: &Resolution<'_>,
+        bound: &Bound,
+    ) -> (Option<TenantId>, Option<ResolvedEndpoint>) {
+        let anonymous = piko_auth::AdmittedRequest::anonymous(resolution.tenant.clone());
+        let as_anonymous = resolution.bind(Ok(anonymous), self.set.has_policies(), self.endpoints);
+        match bound.as_ref().or(as_anonymous.as_ref()) {
+            Ok((token, found)) => (token.admitted.tenant.clone(), found.clone()),
+            Err(_) => (resolution.tenant.clone(), None),
+        }
+    }
+
+    /// Takes the request through the policies and the last check. Returns the endpoint that would serve it.
+    fn admit(
+        &self,
+        request: &mut PolicyRequest<'_>,
+        mut destination: Option<ResolvedEndpoint>,
+        assumed: Assumed<'_>,
+        state: &mut PolicyState,
+    ) -> Result<ResolvedEndpoint, Stop> {
+        let has_policies = self.set.has_policies();
+        if has_policies {
+            let mut edits = HeaderLog::default();
+            let mut evaluation = Evaluation::new(self.set, request, state, &mut edits);
+            evaluation.assumed = Some(assumed);
+            // A simulated step does no I/O, so the evaluation never waits.
+            destination = evaluation.start(destination).now_or_never().ok_or(Failure::Internal)??;
+        }
+        let found = destination.ok_or(Failure::MissingEndpoint)?;
+        let state = if has_policies { Some(&*state) } else { None };
+        authorize(request.token, state, &found, request.head)?;
+        Ok(found)
     }
 
     fn request<'r>(
@@ -263,7 +340,7 @@ impl Simulation<'_> {
             body_length: framing::content_length(&head.headers).ok().flatten(),
             head,
             host: host.unwrap_or_default(),
-            is_secure: true,
+            is_secure: IS_SECURE,
             client,
             protocol,
             certificates: &[],
@@ -273,11 +350,22 @@ impl Simulation<'_> {
     }
 }
 
-/// The endpoint in the target of a TCP handshake.
+/// Returns the method that the client is assumed to authenticate with, or `None` for an anonymous client.
+fn assumed_method(request: &SimulatedRequest) -> Result<Option<&str>, String> {
+    match request.via.as_deref() {
+        Some(via) if METHODS.contains(&via) => Ok(Some(via)),
+        Some(via) => Err(format!("via: {via:?} is not one of {}", METHODS.join(", "))),
+        None if request.claims.is_empty() => Ok(None),
+        None => Ok(Some("login")),
+    }
+}
+
+/// Returns what follows [`TCP_PATH`] if the request target is that of a TCP handshake.
 fn tcp_endpoint(target: &str) -> Option<&str> {
     Some(target.split('?').next()?.strip_prefix(TCP_PATH)?.trim_end_matches('/'))
 }
 
+/// Splits the tenant off a name of the form `TENANT/NAME`.
 fn split_tenant(endpoint: Option<&str>) -> Result<(Option<TenantId>, Option<&str>), String> {
     let Some((tenant, name)) = endpoint.and_then(|endpoint| endpoint.split_once('/')) else {
         return Ok((None, endpoint));
@@ -295,6 +383,7 @@ fn with_tenant(claims: &Map<String, Value>, tenant: Option<&TenantId>) -> Map<St
 }
 
 fn verdict(result: &Result<ResolvedEndpoint, Stop>, head: &RequestHeader, mut state: PolicyState) -> Verdict {
+    // The last step that did not allow the request explains why the node distrusted the client.
     if let Some(distrust) = state.distrust()
         && let Some(step) = state.effects.trace.iter_mut().flatten().rfind(|step| step.result != "allowed")
     {

@@ -21,6 +21,7 @@ use crate::auth::plugin::AuthPlugins;
 use crate::config::EndpointConfig;
 use crate::cors::Cors;
 use crate::effects::Effects;
+use crate::failure::Failure;
 use crate::request::body::Body;
 use crate::request::{Assumed, PolicyRequest, Stop};
 use crate::resolve::destination::ResolvedEndpoint;
@@ -29,12 +30,12 @@ use crate::rule::{Decision, Rule};
 
 /// One policy of one entry. Every hook does nothing by default.
 pub(crate) trait PolicyStep: Send + Sync {
-    /// Its rules, for display.
+    /// Returns the step's rules, for display.
     fn rules(&self) -> Vec<&Rule> {
         Vec::new()
     }
 
-    /// The rules that its decisions are counted under.
+    /// Returns the rules that the step's decisions are counted under.
     fn counted_rules(&self) -> Vec<&Rule> {
         self.rules()
     }
@@ -54,44 +55,45 @@ pub(crate) trait PolicyStep: Send + Sync {
         false
     }
 
-    /// Whether a request that was admitted earlier with this proof may stay open. `None` if it is not that step.
-    fn trusts(&self, _: &Proof) -> Option<bool> {
+    /// Decides whether a request that was admitted earlier with this proof may stay open. Returns `None` for a step
+    /// that verifies no credentials.
+    fn trust_in(&self, _: &Proof) -> Option<Trust> {
         None
     }
 
-    /// Records its edits of the request's headers, as soon as its entry matches.
+    /// Records the step's edits of the request's headers. It is called as soon as the step's entry matches.
     fn record_edits(&self, _: &Visit, _: &mut HeaderLog) {}
 
     /// Undoes the step's own edits of an earlier response, where the upstream request echoes them.
     fn restore_echoed_values(&self, _: &mut HeaderMap) {}
 
-    /// Edits the head of a response, also of one that the node generates.
+    /// Edits the head of a response, including one that the node generates.
     fn edit_response(&self, _: &mut ResponseHeader) {}
 
-    /// Adds its filters to the chain of a body.
+    /// Adds the step's filters to the chain of a body.
     fn add_body_filters(&self, _: &Visit, _: Body, _: &mut BodyStream) {}
 
-    /// The limit that [`PolicyStep::check_length`] enforces.
+    /// Returns the limit that [`PolicyStep::check_length`] enforces.
     fn max_length(&self) -> Option<u64> {
         None
     }
 
-    /// Its CORS policy, if it is that step.
+    /// Returns the entry's CORS policy, if this is the step that holds it.
     fn cors(&self) -> Option<&Cors> {
         None
     }
 
-    /// Whether every client must authenticate to pass it.
+    /// Whether every client must authenticate to pass the step.
     fn authenticates(&self) -> bool {
         false
     }
 
-    /// The names of its rules, if they keep out an anonymous client. For display.
+    /// Returns the names of the step's rules that keep out an anonymous client, for display.
     fn guards(&self) -> Vec<&'static str> {
         Vec::new()
     }
 
-    /// Its key, if a client could bypass it by sending HTTP over a TCP connection.
+    /// Returns the step's configuration key if a client could bypass the step by sending HTTP over a TCP connection.
     fn http_only(&self) -> Option<&'static str> {
         None
     }
@@ -99,7 +101,7 @@ pub(crate) trait PolicyStep: Send + Sync {
 
 /// A step that an entry can configure.
 pub(crate) trait Compile: PolicyStep + Sized + 'static {
-    /// Returns `None` if the entry does not have it, which then costs its requests nothing.
+    /// Compiles the step. Returns `None` if the entry does not configure it, so that it costs requests nothing.
     fn compile(source: &mut Source<'_>) -> Result<Option<Self>, Invalid>;
 }
 
@@ -109,13 +111,20 @@ pub(crate) enum Check<'a> {
     Pending(BoxFuture<'a, Result<(), Stop>>),
 }
 
-/// A validated entry of `proxy.endpoints`.
+/// A step's verdict on a credential that admitted a request under an earlier configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Trust {
+    Kept,
+    Withdrawn,
+}
+
+/// A validated entry of `proxy.endpoints`, with the shared state that its steps are compiled against.
 pub(crate) struct Source<'a> {
     pub(crate) pattern: &'a str,
     pub(crate) config: &'a EndpointConfig,
     pub(crate) store: &'a Arc<StoreHandle>,
     pub(crate) revocations: &'a Arc<ArcSwap<RevocationList>>,
-    /// `None` if no file may be opened, for a simulation.
+    /// The methods that are loaded so far. It is `None` for a simulation, which may open no file.
     pub(crate) loaded: Option<&'a mut Loaded>,
 }
 
@@ -134,25 +143,26 @@ pub(crate) struct Context<'a> {
     pub(crate) effects: &'a mut Effects,
     pub(crate) edits: &'a mut HeaderLog,
     pub(crate) logins: Option<&'a Logins>,
-    /// It is `None` in a simulation.
+    /// The plugins that `any_of` may call. It is `None` in a simulation.
     pub(crate) plugins: Option<&'a mut dyn AuthPlugins>,
-    /// An entry names a plugin, and the client's `Authorization` is a password for one of this endpoint's entries.
+    /// Whether plugins must not see the client's `Authorization`, because it is a password for one of this endpoint's
+    /// entries. It is set only if an entry names a plugin.
     pub(crate) hides_password: bool,
     pub(crate) decisions: &'a IntCounterVec,
-    /// Set in a simulation, in which a step does no I/O and consumes no quota.
+    /// The assumed credential if the request is simulated. A step then does no I/O and consumes no quota.
     pub(crate) assumed: Option<Assumed<'a>>,
     pub(crate) origin: Origin,
-    /// The request is a preflight on its way to an endpoint that responds to it. It skips authentication.
+    /// Whether the request is a preflight on its way to an endpoint that responds to it. It then skips authentication.
     pub(crate) follows_preflight: bool,
-    /// No earlier endpoint has a CORS policy.
+    /// Whether this endpoint's CORS policy applies, because no earlier endpoint has one.
     pub(crate) selects_cors: bool,
-    /// A policy of this endpoint has taken the place of `proxy.auth`.
+    /// Whether a policy of this endpoint has taken the place of `proxy.auth`.
     pub(crate) replaces_token: bool,
-    /// The method `token` of this endpoint's `any_of` has accepted the client's token.
+    /// Whether the method `token` of this endpoint's `any_of` has accepted the client's token.
     pub(crate) has_accepted_token: bool,
-    /// The operator has let the previous endpoint's clients through to this one.
+    /// Whether the operator has let the previous endpoint's clients through to this one.
     pub(crate) inherits: bool,
-    /// The request was already at this endpoint, which permitted it. Only its path or method has changed.
+    /// Whether this endpoint has already permitted the request, and only its target or method has changed since.
     pub(crate) stays: bool,
     /// The rule that hides the endpoint from this request.
     pub(crate) hidden_by: Option<&'a Rule>,
@@ -163,28 +173,29 @@ pub(crate) struct Context<'a> {
 pub(crate) struct Visit {
     /// The entry's number among those that the request has met, which identifies it as an author of header edits.
     pub(crate) number: usize,
-    /// The entry spells the endpoint's name exactly. Otherwise it may restrict the request, but must grant nothing.
+    /// Whether the entry spells the endpoint's name exactly. Otherwise it may restrict, but must grant nothing.
     pub(crate) is_exact: bool,
-    /// The entry is from a dynamic source, so it cannot open what the file closes.
+    /// Whether the entry is from a dynamic source, and so cannot open what the file closes.
     pub(crate) is_dynamic: bool,
-    /// The entry may take the place of the token that the endpoint's tenant requires.
+    /// Whether the entry may take the place of the token that the endpoint's tenant requires.
     pub(crate) replaces_token: bool,
     /// The endpoints at which the entry has applied, as limits count them. The last is the latest.
     pub(crate) endpoints: Vec<EndpointKey>,
-    /// It matches the current endpoint.
+    /// Whether the entry matches the current endpoint.
     pub(crate) is_current: bool,
-    /// The last endpoint that it has matched did not permit the request.
+    /// Whether the last endpoint that the entry has matched did not permit the request.
     pub(crate) was_not_permitted: bool,
-    /// A plugin has led from its endpoint to one that must not get its credentials.
+    /// Whether a plugin has led from the entry's endpoint to one that must not get the entry's credentials.
     pub(crate) is_left: bool,
     /// The route that matches at the current endpoint.
     pub(crate) route: Option<Arc<Route>>,
-    /// Routes that have forwarded the request. Each does so only once in an attempt, which rules out loops.
+    /// The routes that have forwarded the request. Each does so only once in an attempt, which rules out loops.
     pub(crate) routes_taken: Vec<TakenRoute>,
+    /// Whether a public route of the entry exempts the request from authentication at the current endpoint.
     pub(crate) is_public: bool,
-    /// It also matched the endpoint directly before the current one, and the request was public there.
+    /// Whether the entry also matched the endpoint directly before the current one, and the request was public there.
     pub(crate) was_public: bool,
-    /// By a method that depends on neither the endpoint, the path nor the method.
+    /// Whether the entry has authenticated the client in a way that holds for any endpoint, path and request method.
     pub(crate) is_authenticated: bool,
 }
 
@@ -192,9 +203,10 @@ pub(crate) struct Visit {
 #[derive(Clone)]
 pub(crate) struct TakenRoute {
     pub(crate) route: Arc<Route>,
-    /// The endpoint that it has led away from. It is `None` if the route has only stripped a prefix.
+    /// The endpoint that the route has led away from. It is `None` if the route has only stripped a prefix.
     pub(crate) left: Option<EndpointKey>,
-    /// It was taken before the checkpoint of this attempt, so it applies again if the request returns to that endpoint.
+    /// Whether the route was taken before the checkpoint of this attempt. It then applies again if the request returns
+    /// to the endpoint in `left`.
     pub(crate) is_inherited: bool,
 }
 
@@ -204,6 +216,7 @@ impl Source<'_> {
         Rule::new(self.pattern, key, summary)
     }
 
+    /// Returns the error for a key within the entry.
     pub(crate) fn invalid(&self, key: &str, message: String) -> Invalid {
         Invalid::new(format!("proxy.endpoints.{}.{key}", self.pattern), message)
     }
@@ -216,7 +229,13 @@ impl Context<'_> {
         if enforce { Err(stop.into()) } else { Ok(()) }
     }
 
-    /// Counts and logs a decision.
+    /// Records that the request breaks a rule that is always enforced, and stops it.
+    pub(crate) fn deny(&mut self, rule: &Rule, failure: Failure) -> Result<(), Stop> {
+        self.record(rule, Decision::Denied);
+        Err(Stop::Fail(failure))
+    }
+
+    /// Records a decision for the access log, and counts it unless the request is simulated.
     pub(crate) fn record(&mut self, rule: &Rule, decision: Decision) {
         if self.assumed.is_none() {
             rule.count(decision, self.decisions);

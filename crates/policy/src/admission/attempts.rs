@@ -24,7 +24,8 @@ impl PolicyState {
         self.mark_foreign_entries(edits);
     }
 
-    /// Takes over what another attempt has done for good: it has renewed sessions, and counted against rate limits.
+    /// Takes over the lasting effects of another attempt: the sessions that it has renewed, and the rate limits that
+    /// have counted it.
     pub fn keep_effects_of(&mut self, other: &PolicyState) {
         self.effects.add_cookies(other.effects.response_headers.iter().cloned());
         self.effects.counted.clone_from(&other.effects.counted);

@@ -11,20 +11,25 @@ use crate::resolve::destination::ResolvedEndpoint;
 /// Checks that a request may be served by `destination`. `state` is `None` if the node has no policies.
 ///
 /// # Errors
-/// If it may not.
+/// Fails if neither the token nor a policy permits the destination, or if an anonymous client names a host behind the
+/// listener.
 pub fn authorize(
     token: &Token,
     state: Option<&PolicyState>,
     destination: &ResolvedEndpoint,
     head: &RequestHeader,
 ) -> Result<(), Failure> {
-    // The steps have checked the token wherever it applies.
-    let is_permitted =
-        state.map_or_else(|| token.permits(destination), |state| state.permits(&destination.endpoint, head));
+    let is_permitted = match state {
+        // The steps have checked the token wherever it applies.
+        Some(state) => state.permits(&destination.endpoint, head),
+        None => token.permits(destination),
+    };
     if !is_permitted {
         return Err(Failure::NotPermitted);
     }
-    // The listener would be an open proxy. A reload or a public route may have opened it since it was registered.
+
+    // If an anonymous client could name a host, the listener would be an open proxy. Registration has checked that too,
+    // but a reload or a public route may have opened the endpoint since.
     let names_host = DestinationAddr::of(&head.headers).is_some_and(|addr| addr.host.is_some());
     if names_host && !token.authenticates(destination) && !state.is_some_and(PolicyState::has_identity) {
         return Err(Failure::Unauthenticated);

@@ -1,7 +1,7 @@
 //! Requests that the page of one endpoint makes its visitor's browser send to another.
 //!
-//! A browser lets a page read whatever comes from the page's own host, and adds the visitor's cookies and certificate. But
-//! `x-piko-endpoint` and the path of a TCP handshake lead from that host to any endpoint.
+//! A browser lets a page read whatever comes from the page's own host, and adds the visitor's cookies and certificate.
+//! But `x-piko-endpoint` and the path of a TCP handshake lead from that host to any endpoint.
 
 use http::header::{AUTHORIZATION, COOKIE, ORIGIN};
 use http::{HeaderMap, HeaderName};
@@ -16,13 +16,13 @@ use crate::set::PolicySet;
 
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
-/// What is needed to tell which endpoint a host belongs to.
+/// The parts of a node that determine which endpoint a host belongs to.
 pub struct Sites<'a> {
-    /// The policies.
+    /// The node's compiled policies.
     pub set: &'a PolicySet,
-    /// The custom domains.
+    /// The hosts that are assigned to endpoints.
     pub hosts: &'a dyn CustomDomains,
-    /// The listeners.
+    /// The cluster's endpoints and their listeners.
     pub endpoints: &'a dyn Endpoints,
     /// Whether a plugin may route the requests for an endpoint, or those that name none, to a service.
     pub is_routed: &'a dyn Fn(Option<&EndpointKey>) -> bool,
@@ -31,8 +31,8 @@ pub struct Sites<'a> {
 /// The page of another endpoint that has caused a request.
 #[derive(Clone, Copy)]
 pub struct ForeignPage {
-    /// The request may have the password with which the visitor logged in to the page. A browser adds it to every request
-    /// for that host.
+    /// Whether the request may have the password with which the visitor logged in to the page. A browser adds that
+    /// password to every request for the page's host.
     has_visitors_password: bool,
 }
 
@@ -49,8 +49,8 @@ impl Resolution<'_> {
         is_named && headers.keys().any(|name| name == ORIGIN || name == FETCH_SITE)
     }
 
-    /// Returns the page if a browser asks one endpoint's host for `destination`, whose `cors` does not list the page's
-    /// origin. `is_secure` is whether the browser used TLS.
+    /// Returns the foreign page if a browser requests `destination` through another endpoint's host, and the `cors` of
+    /// `destination` does not list the page's origin. `is_secure` is whether the browser used TLS.
     pub fn foreign_page(
         &self,
         sites: &Sites<'_>,
@@ -76,8 +76,8 @@ impl Resolution<'_> {
 }
 
 impl Sites<'_> {
-    /// Returns the page that `host` on its own may have served, unless that is from `destination`. An unknown name is more
-    /// likely the gateway's own, which clients combine with any endpoint.
+    /// Returns the page that `host` on its own may have served, unless that is from `destination`. An unknown name is
+    /// more likely the gateway's own, which clients combine with any endpoint.
     fn other_page(
         &self,
         host: &str,
@@ -91,11 +91,12 @@ impl Sites<'_> {
         let routed_page =
             ForeignPage { has_visitors_password: sent.get_all(AUTHORIZATION).iter().any(is_basic_auth) };
         let Some(page) = by_host.name.as_ref().ok().and_then(find) else {
-            return (self.is_routed)(None).then_some(routed_page);
+            return if (self.is_routed)(None) { Some(routed_page) } else { None };
         };
         if page.endpoint == destination.endpoint {
             return None;
         }
+
         let policy = self.set.policy_of(&page);
         if policy.forwards() || (self.is_routed)(Some(&page.endpoint)) {
             return Some(routed_page);

@@ -1,7 +1,7 @@
 //! The admission of one request by a policy set.
 //!
-//! Start with `evaluate.rs`, which takes the request through the steps and records the result in the state of `state.rs`.
-//! The other files follow a request's life:
+//! Start with `evaluate.rs`, which takes the request through the steps and records the result in the state of
+//! `state.rs`. The other files follow a request's life:
 //!
 //! 1. `foreign_page.rs` withholds what a browser has added for the page of another endpoint, before any step runs.
 //! 2. `departure.rs` records a plugin's reroute, after which the request is evaluated again.

@@ -15,35 +15,37 @@ use crate::effects::Effects;
 use crate::request::body::Body;
 use crate::request::client_address::Distrust;
 use crate::rule::{Decision, Rule};
-use crate::set::entry::Entry;
+use crate::set::entry::{Compression, Entry};
 use crate::step::{PolicyStep, Visit};
 
-/// Filled by an [`crate::Evaluation`], and applied by the node as it forwards the request.
+/// The result of an [`crate::Evaluation`], which the node applies as it forwards the request.
 #[derive(Clone, Default)]
 pub struct PolicyState {
     /// The entries that have applied so far, in order.
     pub(crate) visits: Vec<(Arc<Entry>, Visit)>,
     pub(crate) effects: Effects,
-    /// The request as it was last checked. A plugin that changes any part causes another check.
+    /// The endpoint and method that were last checked. A plugin that changes either causes another check.
     pub(crate) checked: Option<(EndpointKey, Method)>,
-    /// Also set for a request that named no endpoint.
+    /// The path and query that were last checked. Unlike `checked`, it is also set if the request named no endpoint.
     pub(crate) checked_target: Option<Uri>,
     /// The entries of the endpoints that earlier attempts have tried.
     pub(crate) tried: Vec<Arc<Entry>>,
 }
 
 impl PolicyState {
-    /// The verified user.
+    /// Returns the user that a method of `any_of` or a listener's login has verified.
     pub fn user(&self) -> Option<&str> {
         self.effects.user()
     }
 
-    /// The certificates and passwords that have admitted the request. It must end when one is no longer trusted.
+    /// Returns the certificates and passwords that have admitted the request. The request must end when one of them is
+    /// no longer trusted.
     pub fn file_credentials(&self) -> &[Arc<FileCredential>] {
         &self.effects.file_credentials
     }
 
-    /// Whether the `any_of` of this endpoint on the way offers the plugin as one method, so that it is not required there.
+    /// Whether the request has passed `endpoint`, and the `any_of` there offers the plugin as one of its methods. The
+    /// plugin is then not required at that endpoint.
     pub fn offers_plugin(&self, plugin: &str, endpoint: &str) -> bool {
         self.effects.alternatives.iter().any(|(offered, at)| offered == plugin && at == endpoint)
     }
@@ -80,18 +82,18 @@ impl PolicyState {
 
     /// Whether the request is still the one that was last checked.
     pub(crate) fn covers(&self, endpoint: &EndpointKey, head: &RequestHeader) -> bool {
-        self.checked.as_ref().zip(self.checked_target.as_ref()).is_some_and(|((checked, method), uri)| {
-            checked == endpoint
-                && *method == head.method
-                && uri.path() == head.uri.path()
-                && (!self.effects.depends_on_query || uri.query() == head.uri.query())
-        })
+        let Some((checked_endpoint, method)) = &self.checked else { return false };
+        let Some(uri) = &self.checked_target else { return false };
+        checked_endpoint == endpoint
+            && *method == head.method
+            && uri.path() == head.uri.path()
+            && (!self.effects.depends_on_query || uri.query() == head.uri.query())
     }
 
-    /// The steps of every entry that has applied.
+    /// Returns the steps of every entry that has applied, in the order of evaluation.
     pub(crate) fn steps(&self) -> impl Iterator<Item = (&dyn PolicyStep, &Visit)> {
-        let positions = 0..if self.visits.is_empty() { 0 } else { crate::steps::STEPS.len() };
-        positions.flat_map(|at| {
+        let stages = if self.visits.is_empty() { 0 } else { crate::steps::STEPS.len() };
+        (0..stages).flat_map(|at| {
             self.visits.iter().filter_map(move |(entry, visit)| Some((entry.step(at)?, visit)))
         })
     }
@@ -118,10 +120,13 @@ impl PolicyState {
 
     /// The `compress` settings of the most specific entry that has the key, unless it turns compression off.
     pub fn compression(&self) -> Option<&CompressSettings> {
-        self.visits.iter().rev().find_map(|(entry, _)| entry.compress.as_ref())?.as_ref()
+        match self.visits.iter().rev().find_map(|(entry, _)| entry.compress.as_ref())? {
+            Compression::On(settings) => Some(settings),
+            Compression::Off => None,
+        }
     }
 
-    /// The filters for one body, if it has any.
+    /// Returns the chain of filters for one body, or `None` if no step filters it.
     pub fn body_filters(&self, body: Body) -> Option<Box<BodyStream>> {
         let mut chain = BodyStream::default();
         for (step, visit) in self.steps() {
@@ -135,7 +140,8 @@ impl PolicyState {
         self.effects.admit("login", identity);
     }
 
-    /// Records that a listener's policy has denied the request. `cookies` renew a login session all the same.
+    /// Records that a listener's policy has denied the request. The response still gets `cookies`, which renew login
+    /// sessions.
     pub fn deny_by_listener(
         &mut self,
         distrust: Option<Distrust>,
@@ -179,6 +185,7 @@ impl PolicyState {
                 }
             }
         }
+
         let (mut parts, ()) = http::Response::new(()).into_parts();
         parts.status = response.status;
         parts.version = response.version;
@@ -189,7 +196,7 @@ impl PolicyState {
     /// Applies CORS and the steps' edits, and adds renewed cookies.
     ///
     /// # Errors
-    /// If Pingora rejects a header.
+    /// Fails if Pingora rejects a header.
     pub fn edit_response(
         &self,
         request: &HeaderMap,
@@ -202,10 +209,11 @@ impl PolicyState {
         for (step, _) in self.steps() {
             step.edit_response(response);
         }
-        // After the edits, which must not let a cache mix up origins.
+        // `Vary` comes after the header edits, since an edit that removed it would let a cache mix up origins.
         if let Some(cors) = cors {
             cors.vary(request, response);
         }
+
         for (name, _) in error_headers {
             response.remove_header(name);
         }

@@ -7,8 +7,8 @@ use crate::admission::state::PolicyState;
 use crate::auth::request::Identity;
 use crate::resolve::Token;
 
-/// Names the token's subject to the service of an authorized request, and returns it. `state` is `None` if the node has no
-/// policies.
+/// Names the token's subject to the service of an authorized request, and returns it. `state` is `None` if the node has
+/// no policies.
 ///
 /// A method of `any_of` takes precedence. A token that has played no part in admitting the request names nobody.
 pub fn name_token_holder(

@@ -26,13 +26,13 @@ const CACHE_TTL: i64 = 60;
 pub(crate) struct ClientCert {
     cas: ClientCas,
     names: Vec<WildMatch>,
-    /// By SHA-256 of the chain.
+    /// The recent verdicts, by the SHA-256 hash of the chain.
     cache: Mutex<HashMap<[u8; 32], Cached>>,
 }
 
 struct Cached {
     verdict: Verdict,
-    /// Unix time, in seconds.
+    /// The Unix time at which the verdict expires, in seconds.
     expires: i64,
 }
 
@@ -65,7 +65,8 @@ impl ClientCert {
         }
     }
 
-    /// Whether these CAs trust a chain that `earlier` has allowed at that time. It is verified only if the CAs differ.
+    /// Whether these CAs trust a chain that `earlier` allowed at the time `at`. The chain is verified again only if the
+    /// CAs differ.
     pub(crate) fn still_trusts(&self, earlier: &ClientCert, chain: &[Vec<u8>], at: SystemTime) -> bool {
         std::ptr::eq(self, earlier)
             || self.cas.has_same_certificates(&earlier.cas)
@@ -83,6 +84,7 @@ impl ClientCert {
         if let Some(cached) = self.cache.lock().get(&key).filter(|cached| now < cached.expires) {
             return cached.verdict.clone();
         }
+
         let verdict = self.verify(chain).unwrap_or(Verdict::Untrusted);
         // The result may change when any of the certificates becomes valid or expires.
         let changes = chain.iter().filter_map(|der| validity(der)).flatten().filter(|time| *time > now);
@@ -95,6 +97,7 @@ impl ClientCert {
         verdict
     }
 
+    /// Verifies a chain, and reads the client's names from its leaf. Returns `None` if it is untrusted or malformed.
     fn verify(&self, chain: &[Vec<u8>]) -> Option<Verdict> {
         self.cas.verify(chain).inspect_err(|error| debug!(%error, "client certificate rejected")).ok()?;
         let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
@@ -113,6 +116,8 @@ impl ClientCert {
             }
         }
         names.retain(|name| is_printable(name));
+
+        // Without configured names, any certificate from the CAs is allowed.
         let is_listed = |name: &&str| self.names.iter().any(|pattern| accepts(pattern, name));
         if !self.names.is_empty() && !names.iter().any(is_listed) {
             return Some(Verdict::NameNotAllowed);
@@ -125,7 +130,8 @@ impl ClientCert {
     }
 }
 
-/// A common name may be an email address too.
+/// Whether a pattern allows a name. The check for an ambiguous address covers every kind of name, because a common name
+/// may be an email address too.
 fn accepts(pattern: &WildMatch, name: &str) -> bool {
     pattern.matches(name) && !(is_for_domain(pattern) && is_ambiguous_address(name))
 }

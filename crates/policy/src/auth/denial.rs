@@ -11,26 +11,32 @@ use crate::request::client_address::Distrust;
 /// The most useful of the methods' reasons to deny a request.
 #[derive(Default)]
 pub(crate) struct Denial {
+    /// The failure of a method that could not decide, such as an auth service that is down.
     unavailable: Option<Failure>,
+    /// Whether a credential was valid, but not sufficient.
     forbidden: bool,
     /// A plugin's 303, by which it exchanges a credential that it has accepted for a cookie.
     exchange: Option<Box<Response<Bytes>>>,
+    /// A plugin's response to a credential that it has refused.
     rejection: Option<Box<Response<Bytes>>>,
+    /// An auth service's response. It is kept only if no login before it has produced a redirect.
     response: Option<Stop>,
     /// The redirects of the logins, by name.
     logins: Vec<(String, Response<Bytes>)>,
     has_login_failed: bool,
     has_challenge: bool,
+    /// The failure to report if no method has a more specific reason.
     pub(crate) unauthenticated: Option<Failure>,
     /// Why a method did not accept what the request has.
     pub(crate) distrust: Option<Distrust>,
+    /// The distinct values for `WWW-Authenticate`.
     pub(crate) challenges: Vec<HeaderValue>,
-    /// Appended to the response, whatever the outcome.
+    /// The headers to append to the response, whatever the outcome.
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Denial {
-    /// A denial that no credential can lift.
+    /// Returns a denial that no credential can lift.
     pub(crate) fn forbidden(distrust: Option<Distrust>) -> Denial {
         Denial { forbidden: true, distrust, ..Denial::default() }
     }
@@ -76,28 +82,34 @@ impl Denial {
         None
     }
 
-    /// An outage comes before any refusal, since the method that is down might have allowed the request.
+    /// Picks the response, by the order of precedence below. An outage comes before any refusal, since the method that
+    /// is down might have allowed the request.
     pub(crate) fn into_stop(mut self) -> Stop {
         if let Some(response) = self.exchange {
             return Stop::Respond(response);
         }
-        if self.unavailable.is_none()
-            && let Some(response) = self.rejection
-        {
+        if let Some(failure) = self.unavailable {
+            return Stop::Fail(failure);
+        }
+        if let Some(response) = self.rejection {
             return Stop::Respond(response);
         }
-        let failure = self.unavailable.or(self.forbidden.then_some(Failure::AccessDenied));
-        let stop = failure.map(Stop::Fail).or(self.response).or_else(|| {
-            let response = match self.logins.len() {
-                0 | 1 => self.logins.pop()?.1,
-                _ => piko_login::chooser(&self.logins),
-            };
-            Some(Stop::Respond(Box::new(response)))
-        });
+        if self.forbidden {
+            return Stop::Fail(Failure::AccessDenied);
+        }
+        if let Some(stop) = self.response {
+            return stop;
+        }
+        if self.logins.len() > 1 {
+            return Stop::Respond(Box::new(piko_login::chooser(&self.logins)));
+        }
+        if let Some((_, redirect)) = self.logins.pop() {
+            return Stop::Respond(Box::new(redirect));
+        }
         // A challenge still offers the client another way in.
         if self.has_login_failed && !self.has_challenge {
-            self.unauthenticated = Some(Failure::LoginFailed);
+            return Stop::Fail(Failure::LoginFailed);
         }
-        stop.unwrap_or(Stop::Fail(self.unauthenticated.unwrap_or(Failure::AccessDenied)))
+        Stop::Fail(self.unauthenticated.unwrap_or(Failure::AccessDenied))
     }
 }

@@ -1,5 +1,5 @@
-//! A certificate or password that a file of `access.any_of` has admitted. A reload may remove it from that file while the
-//! request is still open.
+//! A certificate or password that was accepted against a file of `access.any_of`. A reload may remove it from that file
+//! while the request is still open.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -12,7 +12,7 @@ use super::method::Method;
 use super::request::Identity;
 use crate::resolve::destination::ResolvedEndpoint;
 
-/// What `client_cert` or `basic_auth` has admitted a request with.
+/// The credential with which `client_cert` or `basic_auth` has admitted a request.
 pub struct FileCredential {
     /// The pattern of the entry that has the method.
     pub(crate) pattern: SmolStr,
@@ -26,7 +26,8 @@ pub(crate) enum Proof {
     Certificate {
         method: Arc<ClientCert>,
         chain: Vec<Vec<u8>>,
-        /// The time of the admission. A connection outlives its certificate, also if the file changes.
+        /// The time of the admission. The chain is verified as of that time, so that a connection outlives its
+        /// certificate even if the file changes.
         at: SystemTime,
     },
     Password {
@@ -36,7 +37,7 @@ pub(crate) enum Proof {
 }
 
 impl FileCredential {
-    /// The credential of a request that `method` has just allowed. `None` for a method without a file.
+    /// Returns the credential of a request that `method` has just allowed, or `None` for a method without a file.
     pub(crate) fn new(
         pattern: &SmolStr,
         method: &Method,
@@ -58,7 +59,7 @@ impl FileCredential {
 }
 
 impl Proof {
-    /// Whether the file of `current` vouches for it.
+    /// Whether the file of `current` still vouches for the credential.
     pub(crate) fn is_trusted_by(&self, current: &Method) -> bool {
         match (self, current) {
             (Proof::Certificate { method, chain, at }, Method::ClientCert(current)) => {

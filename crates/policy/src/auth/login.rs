@@ -12,7 +12,8 @@ use super::request::{AuthRequest, AuthResult, Identity};
 use crate::failure::Failure;
 use crate::matcher::claims::ClaimRules;
 
-/// `stripped` is the prefix that routes have removed from the path, which the browser must return to.
+/// Checks the request's session for the login `name`. `stripped` is the prefix that routes have removed from the path,
+/// which the browser must return to.
 pub(crate) async fn check(
     logins: &Logins,
     name: &str,
@@ -25,13 +26,6 @@ pub(crate) async fn check(
         Cow::from(request.target)
     } else {
         format!("{stripped}{}", request.target).into()
-    };
-    let renewed = |result: AuthResult, cookies: Vec<HeaderValue>| match cookies.is_empty() {
-        true => result,
-        false => {
-            let cookies = cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie));
-            AuthResult::Renewed(Box::new(result), cookies.collect())
-        }
     };
     match logins
         .authenticate(name, LoginRequest { target: &target, ..request }, |claims| rules.allows(claims))
@@ -53,6 +47,15 @@ pub(crate) async fn check(
     }
 }
 
+/// Attaches the cookies of a renewed session to a result, if there are any.
+fn renewed(result: AuthResult, cookies: Vec<HeaderValue>) -> AuthResult {
+    if cookies.is_empty() {
+        return result;
+    }
+    let cookies = cookies.into_iter().map(|cookie| (header::SET_COOKIE, cookie));
+    AuthResult::Renewed(Box::new(result), cookies.collect())
+}
+
 /// Handles a request below [`piko_login::PATH_PREFIX`].
 pub(crate) async fn serve(logins: &Logins, request: &AuthRequest<'_>) -> Result<Response<Bytes>, Failure> {
     let request = login_request(request);
@@ -65,7 +68,7 @@ fn login_request<'a>(request: &AuthRequest<'a>) -> LoginRequest<'a> {
     LoginRequest { method, target, headers, host, is_secure }
 }
 
-/// Logs the cause with the request ID, which the user's error page shows.
+/// Converts a login error, and logs its cause with the request ID, which the user's error page shows.
 fn failure(error: &LoginError, request: LoginRequest<'_>) -> Failure {
     let request_id = request.headers.get(REQUEST_ID).and_then(|id| id.to_str().ok());
     warn!(host = request.host, request_id, %error, "login failed");

@@ -25,11 +25,11 @@ pub(crate) enum Method {
     Basic(Arc<BasicAuth>),
     ClientCert(Arc<ClientCert>),
     Forward(Arc<ForwardAuth>),
-    /// One of the last three, by name, in a simulation that opens no files.
+    /// A stand-in for `basic_auth`, `client_cert` or `forward_auth`, by name, in a simulation that opens no files.
     Unloaded(&'static str),
 }
 
-/// Loaded methods by their configuration, so that many endpoints can share a file, a cache and a connection pool.
+/// The loaded methods by their configuration, so that many endpoints can share a file, a cache and a connection pool.
 #[derive(Default)]
 pub(crate) struct Loaded {
     basic: HashMap<String, Arc<BasicAuth>>,
@@ -49,7 +49,7 @@ impl Loaded {
 }
 
 impl Method {
-    /// `config` has been validated. Without `loaded`, no file is opened.
+    /// Compiles a validated method. Without `loaded`, no file is opened.
     pub(crate) fn new(config: &AuthMethodConfig, loaded: Option<&mut Loaded>) -> Result<Method, String> {
         Ok(match (config, loaded) {
             (AuthMethodConfig { login: Some(login), .. }, _) => {
@@ -105,7 +105,7 @@ impl Method {
         matches!(self, Method::Basic(basic) if basic.owns(authorization))
     }
 
-    /// Headers that only this method may set.
+    /// Returns the headers that only this method may set.
     pub(crate) fn reserved_headers(&self) -> &[HeaderName] {
         match self {
             Method::Forward(forward) => forward.copied_headers(),
@@ -120,6 +120,7 @@ impl Method {
     }
 }
 
+/// Returns the method that is loaded for an equal configuration, or else loads and remembers it.
 fn share<C: Debug, T>(
     loaded: &mut HashMap<String, Arc<T>>,
     config: &C,

@@ -1,4 +1,11 @@
-//! Authentication methods of `access.any_of`.
+//! The authentication methods of `access.any_of`.
+//!
+//! Start with `method.rs`, which lists the methods, and `request.rs`, which has their input and result. `basic/`,
+//! `client_cert.rs`, `forward/`, `login.rs` and `plugin.rs` implement one method each. `steps/any_of.rs` tries them in
+//! order, and `denial.rs` picks the response if all fail.
+//!
+//! `file_credential.rs` remembers a certificate or password, so that a reload can withdraw it. `session_claims.rs`
+//! decides which claims a login session keeps.
 
 pub(crate) mod basic;
 pub(crate) mod client_cert;

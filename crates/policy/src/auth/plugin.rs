@@ -19,17 +19,19 @@ use crate::request::PolicyRequest;
 
 /// The plugins of one attempt.
 pub trait AuthPlugins: Send + Sync {
-    /// Calls a plugin's `on-authenticate`. The error is the client's response, unless another method allows the request.
+    /// Calls a plugin's `on-authenticate`. The error is the client's response, unless another method allows the
+    /// request.
     fn authenticate<'a>(&'a mut self, call: PluginCall<'a>) -> BoxFuture<'a, Result<PluginVerdict, Failure>>;
 
-    /// The headers that the caller must take from the client for this plugin, beyond the `copy_headers` of an entry.
+    /// Returns the headers that the caller must remove from the client's request for this plugin, beyond the
+    /// `copy_headers` of an entry.
     fn reserve_headers(&mut self, plugin: &str) -> &[HeaderName];
 }
 
 /// The input of `on-authenticate`.
 #[non_exhaustive]
 pub struct PluginCall<'a> {
-    /// The plugin's name.
+    /// The plugin's name in `plugins`.
     pub plugin: &'a str,
     /// The endpoint whose entry names the plugin.
     pub endpoint: &'a EndpointKey,
@@ -45,14 +47,14 @@ pub struct PluginCall<'a> {
 pub enum PluginVerdict {
     /// The plugin knows the client.
     Allowed {
-        /// They have a `sub`.
+        /// The client's claims, which always include `sub`.
         claims: Map<String, Value>,
         /// The header edits in order, each with whether its value is known to be a credential.
         edits: Vec<(Edit, bool)>,
     },
-    /// The request has no credential for the plugin. Holds a challenge for `WWW-Authenticate`.
+    /// The request has no credential for the plugin. The value is a challenge for `WWW-Authenticate`.
     Skipped(Option<HeaderValue>),
-    /// The response, unless another method allows the request.
+    /// The plugin refuses the client, who gets this response unless another method allows the request.
     Denied(Response<Bytes>),
 }
 
@@ -95,8 +97,8 @@ impl PluginMethod {
 }
 
 impl<'a> PluginCall<'a> {
-    /// `stripped` is the prefix that has been removed from the path. With `hides_password`, the client's `Authorization` is
-    /// for another method.
+    /// Builds the input from the client's own headers. `stripped` is the prefix that has been removed from the path.
+    /// With `hides_password`, the client's `Authorization` is for another method, and is left out.
     pub(crate) fn new(
         plugin: &'a str,
         request: &'a PolicyRequest<'a>,
@@ -120,7 +122,8 @@ impl<'a> PluginCall<'a> {
     }
 }
 
-/// Names the user with these claims to the service, as a node does when a plugin has allowed the request. For tools.
+/// Names the user with these claims to the service, as a node does when a plugin has allowed the request. It is meant
+/// for tools that run a plugin outside a node.
 pub fn record_plugin_identity(claims: &Map<String, Value>, edits: &mut HeaderLog) {
     Identity::of_claims(claims).record("plugin", edits);
 }

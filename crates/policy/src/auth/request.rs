@@ -25,7 +25,7 @@ const GROUPS: HeaderName = HeaderName::from_static("x-piko-auth-groups");
 pub(super) const MAX_GROUPS_LEN: usize = 4 << 10;
 /// Maximum length of the user and the email address. A longer one is left out, since a part would name someone else.
 const MAX_NAME_LEN: usize = 1 << 10;
-/// Present if some groups did not fit.
+/// The header that is present if some groups were left out.
 const GROUPS_TRUNCATED: HeaderName = HeaderName::from_static("x-piko-auth-groups-truncated");
 
 /// The request that a method checks.
@@ -34,7 +34,7 @@ pub(crate) struct AuthRequest<'a> {
     pub(crate) method: &'a Method,
     pub(crate) uri: &'a Uri,
     pub(crate) headers: &'a HeaderMap,
-    /// As sent, with its port.
+    /// The host as the client sent it, with its port.
     pub(crate) host: &'a str,
     pub(crate) is_secure: bool,
     pub(crate) client: Option<IpAddr>,
@@ -51,13 +51,14 @@ pub(crate) struct Identity {
     pub(crate) plugin: Option<SmolStr>,
     /// The edits of an auth service or a plugin, each with whether its value is known to be a credential.
     pub(crate) edits: Vec<(Edit, bool)>,
-    /// Appended to the response, such as a renewed cookie.
+    /// The headers to append to the response, such as a renewed cookie.
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
 }
 
+/// The verdict of one method on one request.
 pub(crate) enum AuthResult {
     Allowed(Identity),
-    /// The request has no valid credential for this method. Holds a `WWW-Authenticate` challenge.
+    /// The request has no valid credential for this method. The value is a `WWW-Authenticate` challenge.
     Unauthenticated(Option<HeaderValue>),
     /// A response for the client, such as a redirect, unless another method allows the request.
     Respond(Box<Response<Bytes>>),
@@ -67,6 +68,7 @@ pub(crate) enum AuthResult {
     Forbidden,
     /// The request has an address or a credential for the method, but the node does not accept it.
     Distrusted(Distrust),
+    /// The method could not decide, because something that it depends on has failed.
     Unavailable(Failure),
     /// The redirect that starts the login of this name.
     Login(String, Box<Response<Bytes>>),
@@ -92,7 +94,7 @@ impl<'a> AuthRequest<'a> {
 }
 
 impl Identity {
-    /// The identity in the standard claims.
+    /// Reads the identity from the standard claims.
     pub(crate) fn of_claims(claims: &Claims) -> Identity {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         Identity {
@@ -110,7 +112,7 @@ impl Identity {
         }
     }
 
-    /// Like [`Identity::write`], during admission.
+    /// Records the edits of [`Identity::write`] in the log, since admission leaves the headers themselves unchanged.
     pub(crate) fn record(&self, method: &'static str, log: &mut HeaderLog) {
         for edit in self.edits(method) {
             // The client's own values are gone already, so only those of an earlier identity need a removal.
@@ -138,7 +140,7 @@ impl Identity {
         ]
     }
 
-    /// The whole groups that fit in the header, and whether any was left out.
+    /// Joins the groups that fit in the header, and returns whether any was left out.
     fn joined_groups(&self) -> (String, bool) {
         let mut joined = String::new();
         let mut is_truncated = false;
@@ -174,8 +176,8 @@ fn set_text(header: HeaderName, text: Option<&str>) -> Edit {
     Edit::Remove(header)
 }
 
-/// Whether the text starts or ends with a blank. An HTTP/1 service would read " admin" as "admin", and an HTTP/2 service
-/// may reject it (RFC 9113, section 8.2.1).
+/// Whether the text starts or ends with a blank. An HTTP/1 service would read " admin" as "admin", and an HTTP/2
+/// service may reject it (RFC 9113, section 8.2.1).
 fn is_padded(text: &str) -> bool {
     text.trim_matches([' ', '\t']).len() != text.len()
 }

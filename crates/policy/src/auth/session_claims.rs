@@ -7,13 +7,14 @@ use super::request::MAX_GROUPS_LEN;
 use crate::config::LoginRuleConfig;
 use crate::matcher::claims::{ClaimRules, Claims, as_list};
 
-/// Kept whole. Listeners' rules, which the configuration does not show, use only `email`.
+/// The claims that are kept whole. Listeners' rules, which the configuration does not show, use only `email`.
 const IDENTITY: [&str; 4] = ["sub", "email", "email_verified", "xms_edov"];
 
+/// The filter for one login's sessions, which holds the union of all rules on that login.
 pub(crate) struct SessionClaims(ClaimRules);
 
 impl SessionClaims {
-    /// For those of `rules` that name `login`.
+    /// Builds the filter from those of `rules` that name `login`.
     pub(crate) fn new<'r>(login: &str, rules: impl Iterator<Item = &'r LoginRuleConfig>) -> SessionClaims {
         let rules = rules.filter(|rule| rule.name == login);
         SessionClaims(ClaimRules::union(rules.map(|rule| &rule.claims)))
@@ -38,21 +39,23 @@ impl ClaimFilter for SessionClaims {
     }
 }
 
-/// All groups if they fit in their header. Otherwise the `accepted` ones, and then others until the header overflows,
-/// which marks it as truncated.
+/// Selects the groups to keep, which are all of them if they fit in their header. Otherwise it keeps the `accepted`
+/// ones, and then others until the header overflows, which marks it as truncated.
 fn for_header(groups: &[Value], accepted: &[Value]) -> Value {
     let len = |group: &Value| group.as_str().map_or(0, str::len) + ",".len();
     if groups.iter().map(len).sum::<usize>() <= MAX_GROUPS_LEN {
         return groups.into();
     }
     let mut total: usize = accepted.iter().map(len).sum();
-    let has_room = |group: &&Value| {
-        let before = total;
+    let mut kept = accepted.to_vec();
+    for group in groups.iter().filter(|group| !accepted.contains(group)) {
+        if total > MAX_GROUPS_LEN + ",".len() {
+            break;
+        }
         total += len(group);
-        before <= MAX_GROUPS_LEN + ",".len()
-    };
-    let others = groups.iter().filter(|group| !accepted.contains(group)).take_while(has_room);
-    accepted.iter().chain(others).cloned().collect()
+        kept.push(group.clone());
+    }
+    Value::Array(kept)
 }
 
 #[cfg(test)]

@@ -76,11 +76,11 @@ pub struct TokenRuleConfig {
 
 /// The parts of `proxy` that methods refer to.
 pub struct AuthProviders<'a> {
-    /// `proxy.logins`.
+    /// The logins of `proxy.logins`, by name.
     pub logins: &'a BTreeMap<String, LoginConfig>,
-    /// The port or a tenant has keys to verify tokens with.
+    /// Whether the port or a tenant has keys to verify tokens with.
     pub has_token_keys: bool,
-    /// The port has a certificate.
+    /// Whether the port has a certificate.
     pub has_tls: bool,
 }
 
@@ -139,6 +139,7 @@ impl AuthMethodConfig {
                  list item; for any valid token, write `token: {}`",
             ));
         }
+
         let key = |name: &str| format!("{key}.{name}");
         if let Some(login) = login {
             login.validate(&key("login"), providers)?;
@@ -195,7 +196,8 @@ impl LoginRuleConfig {
     }
 }
 
-/// An empty allow list is more likely a templating mistake than a way to deny everyone.
+/// Validates an allow list. An empty one is rejected, since it is more likely a templating mistake than a way to deny
+/// everyone.
 fn check_allowed(ips: &[String], key: &str) -> Result<(), Invalid> {
     if ips.is_empty() {
         return Err(Invalid::new(key, "is empty; list at least one address, or remove the key"));

@@ -21,11 +21,11 @@ pub struct AffinityConfig {
 /// A validated [`AffinityConfig`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Affinity {
-    /// By a cookie of this name.
+    /// Clients are identified by the cookie of this name.
     Cookie(String),
-    /// By a header.
+    /// Clients are identified by this request header.
     Header(HeaderName),
-    /// By the client's address.
+    /// Clients are identified by their IP address.
     ClientIp,
 }
 

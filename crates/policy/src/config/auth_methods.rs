@@ -34,7 +34,7 @@ impl BasicAuthConfig {
         self.challenge().map(drop).map_err(|message| Invalid::new(format!("{key}.realm"), message))
     }
 
-    /// The value of `WWW-Authenticate`.
+    /// Builds the value of `WWW-Authenticate`.
     pub(crate) fn challenge(&self) -> Result<HeaderValue, String> {
         let realm = &self.realm;
         let is_plain = realm.bytes().all(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte));
@@ -117,7 +117,7 @@ impl Default for ForwardAuthConfig {
 /// The parsed values of a [`ForwardAuthConfig`].
 #[derive(Debug)]
 pub(crate) struct ForwardAuthSettings {
-    /// Absolute, unless there is an endpoint.
+    /// The target of the auth request. It is an absolute URL, or only a path if there is an endpoint.
     pub(crate) uri: Uri,
     pub(crate) endpoint: Option<EndpointKey>,
     pub(crate) copy_headers: Vec<HeaderName>,
@@ -182,7 +182,7 @@ impl PluginRuleConfig {
     }
 }
 
-/// The errors do not quote the URL, which may contain a password.
+/// Parses the URL of an auth service. The errors do not quote it, since it may contain a password.
 fn parse_url(text: &str) -> Result<Uri, &'static str> {
     const INVALID: &str = "is not a valid URL; write it like http://127.0.0.1:4180/oauth2/auth";
     let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https")).ok_or(INVALID)?;

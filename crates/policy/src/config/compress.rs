@@ -69,7 +69,7 @@ impl Default for CompressSettings {
 }
 
 impl ContentCoding {
-    /// Its name in HTTP.
+    /// Returns the coding's name in `Accept-Encoding` and `Content-Encoding`.
     pub fn name(self) -> &'static str {
         match self {
             ContentCoding::Zstd => "zstd",
@@ -80,6 +80,7 @@ impl ContentCoding {
 }
 
 impl CompressConfig {
+    /// Returns the settings to compress with, or `None` if compression is off.
     pub(crate) fn settings(&self) -> Option<CompressSettings> {
         match self {
             CompressConfig::Enabled(is_enabled) => is_enabled.then(CompressSettings::default),
@@ -100,16 +101,17 @@ impl CompressConfig {
         let is_valid = |name: &&String| {
             name.contains('/') && !name.contains([';', ' ', ',']) && name.matches('*').count() < 2
         };
-        types.iter().find(|name| !is_valid(name)).map_or(Ok(()), |name| {
-            Err(Invalid::new(
+        if let Some(name) = types.iter().find(|name| !is_valid(name)) {
+            return Err(Invalid::new(
                 format!("{key}.types"),
                 format!("{name:?} is not a media type; expected a value like text/html or text/*"),
-            ))
-        })
+            ));
+        }
+        Ok(())
     }
 }
 
-/// Not derived, because an untagged enum would hide which key is wrong.
+/// This is not derived, because an untagged enum would hide which key is wrong.
 impl<'de> Deserialize<'de> for CompressConfig {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<CompressConfig, D::Error> {
         struct BoolOrSettings;

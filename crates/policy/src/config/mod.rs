@@ -1,4 +1,7 @@
 //! The entries of `proxy.endpoints`. The doc comments of fields are user documentation, shown by `piko config print`.
+//!
+//! Start with `endpoints.rs`, which has one entry and the validation of all. Most other files have the settings of one
+//! key. `route_graph.rs` checks routes against each other.
 
 mod access;
 mod affinity;

@@ -12,7 +12,8 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{self, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Longest time to remember a client. It keeps timestamps exact in 64 bits, and in the store's floating-point numbers.
+/// The longest time to remember a client. It keeps timestamps exact in 64 bits, and in the store's floating-point
+/// numbers.
 const MAX_PERIOD: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 
 /// A limit on the request rate. Each node counts on its own, unless `store.url` is set.

@@ -8,7 +8,8 @@ use piko_wire::path::{self, Matching, Segment};
 use super::routes::{RequestPattern, RouteConfig};
 use crate::matcher::pattern::PatternMap;
 
-/// Hops that the search for a loop follows, so that a long chain takes linear time. A request fails much earlier.
+/// The maximum number of hops that the search for a loop follows, so that a long chain takes linear time. A request
+/// fails much earlier.
 const MAX_HOPS: usize = 64;
 
 /// The routes of one entry, filed by their folded paths so that a check takes linear time.
@@ -47,6 +48,7 @@ impl<'c> RouteIndex<'c> {
             .map(|(route, _)| *route)
     }
 
+    /// Returns the positions of the routes that match `path` with some method, in order.
     fn matching(&self, path: &str) -> Vec<usize> {
         let Some(segments) = path::segments(path) else { return Vec::new() };
         let folded = fold(&segments);
@@ -74,16 +76,9 @@ pub(super) fn check_reachable(routes: &[RouteConfig], key: &str) -> Result<(), I
             let (other, matched) = &index.routes[*at];
             // A route that comes back to this entry is skipped there, which gives later ones their turn.
             let returns = other.strip_prefix && other.endpoint.is_none();
-            *at < i && !returns && (matched.trailing_slash.is_none() || pattern.trailing_slash.is_some())
+            *at < i && !returns && (!matched.is_whole_path() || pattern.is_whole_path())
         });
-        let taker = |methods: &[http::Method]| {
-            earlier.iter().copied().find(|at| index.routes[*at].1.covers_methods(methods))
-        };
-        let each_taken = || {
-            let takers = pattern.methods.iter().map(|method| taker(std::slice::from_ref(method)));
-            takers.collect::<Option<Vec<_>>>()?.first().copied()
-        };
-        if let Some(first) = taker(&pattern.methods).or_else(each_taken) {
+        if let Some(first) = hiding_route(&index, &earlier, &pattern.methods) {
             let message =
                 format!("is unreachable, because routes[{first}] matches first; move it up or remove it");
             return Err(Invalid::new(format!("{key}[{i}]"), message));
@@ -92,14 +87,30 @@ pub(super) fn check_reachable(routes: &[RouteConfig], key: &str) -> Result<(), I
     Ok(())
 }
 
+/// Returns the first of the routes at the positions `earlier` that takes all of `methods`. If they are all taken, but
+/// by different routes, returns the route that takes the first method.
+fn hiding_route(index: &RouteIndex<'_>, earlier: &[usize], methods: &[http::Method]) -> Option<usize> {
+    let taker = |methods: &[http::Method]| {
+        earlier.iter().copied().find(|at| index.routes[*at].1.covers_methods(methods))
+    };
+    if let Some(at) = taker(methods) {
+        return Some(at);
+    }
+    let takers = methods.iter().map(|method| taker(std::slice::from_ref(method)));
+    takers.collect::<Option<Vec<_>>>()?.first().copied()
+}
+
 /// Rejects a route whose own path comes back to where it has been. `entries` are the routes by pattern.
 pub(super) fn check_loops<'c>(
     entries: impl Iterator<Item = (&'c str, &'c [RouteConfig])> + Clone,
 ) -> Result<(), Invalid> {
-    route_loops(entries).next().map_or(Ok(()), |(_, invalid)| Err(invalid))
+    match route_loops(entries).next() {
+        Some((_, invalid)) => Err(invalid),
+        None => Ok(()),
+    }
 }
 
-/// Every route loop: the names that it visits, and its error. `entries` are the validated routes by pattern.
+/// Finds every route loop, with the names that it visits and its error. `entries` are the validated routes by pattern.
 pub fn route_loops<'c>(
     entries: impl Iterator<Item = (&'c str, &'c [RouteConfig])> + Clone,
 ) -> impl Iterator<Item = (Vec<String>, Invalid)> {
@@ -117,6 +128,8 @@ pub fn route_loops<'c>(
     })
 }
 
+/// Follows a request for the path of `first` from the entry `pattern`. If it comes back to where it has been, returns
+/// the endpoints and paths on its way.
 fn find_loop<'c>(
     indexes: &PatternMap<RouteIndex<'c>>,
     pattern: &str,
@@ -133,7 +146,7 @@ fn find_loop<'c>(
             path = path::strip(path, route.pattern().segments.len()).1;
         }
         // A pattern may send some paths of all its endpoints to one of them.
-        if target == *from && visited.len() > 1 || visited.len() > MAX_HOPS {
+        if (target == *from && visited.len() > 1) || visited.len() > MAX_HOPS {
             return None;
         }
         let is_repeated = visited.contains(&(target.clone(), path));
@@ -157,7 +170,7 @@ pub fn qualify(target: &str, from: &str) -> String {
     }
 }
 
-/// Patterns for the endpoints that the routes of the entry `from` lead to.
+/// Returns patterns for the endpoints that the routes of the entry `from` lead to.
 pub(crate) fn target_patterns<'c>(from: &'c str, routes: &'c [RouteConfig]) -> impl Iterator<Item = String> {
     let spans_tenants = from.contains(['*', '?']) && !from.contains('/');
     routes.iter().filter_map(|route| route.endpoint.as_deref()).flat_map(move |target| {

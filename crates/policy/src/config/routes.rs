@@ -57,68 +57,63 @@ pub struct RespondConfig {
 
 impl RouteConfig {
     pub(super) fn validate(&self, key: &str) -> Result<(), Invalid> {
-        let invalid = |name: &str, message: String| Err(Invalid::new(format!("{key}.{name}"), message));
-        if self.path.contains(['*', '?', '#', ';']) || path::segments(self.split_path().0).is_none() {
-            let message = "must be a plain prefix like /api or an exact path like \"= /api\", without wildcards, a query \
-                           or dot segments";
-            return invalid("path", format!("{:?} {message}", self.path));
-        }
-        if let Some(syntax) = pattern_syntax(&self.path) {
-            let fix = "routes have no parameters, lists or regular expressions; use the prefix before it, or \
-                       percent-encode a literal character";
-            return invalid("path", format!("{:?} contains {syntax:?}, but {fix}", self.path));
-        }
+        let invalid = |name: &str, message: String| Invalid::new(format!("{key}.{name}"), message);
+        self.check_path().map_err(|message| invalid("path", message))?;
         for method in &self.methods {
-            // These are valid tokens, but no request that reaches a route has one.
-            if method.contains(['*', '|'])
-                || ["ANY", "ALL", "CONNECT"].contains(&&*method.to_ascii_uppercase())
-            {
-                let fix = "list one method per item, or remove the key to match all";
-                return invalid("methods", format!("{method:?} matches no request; {fix}"));
-            }
-            if Method::try_from(method.as_str()).is_err() {
-                return invalid("methods", format!("{method:?} is not an HTTP method"));
-            }
+            check_method(method).map_err(|message| invalid("methods", message))?;
         }
-        let responds = [self.redirect.is_some(), self.respond.is_some()];
+
         let forwards = self.endpoint.is_some() || self.strip_prefix;
-        if responds.into_iter().chain([forwards]).filter(|set| *set).count() > 1 {
+        let actions = [forwards, self.redirect.is_some(), self.respond.is_some()];
+        if actions.into_iter().filter(|is_set| *is_set).count() > 1 {
             return Err(Invalid::new(
                 key,
                 "set only one of endpoint (with strip_prefix), redirect and respond",
             ));
         }
-        match self.endpoint.as_deref().map(str::parse::<EndpointKey>) {
-            Some(Err(e)) => return invalid("endpoint", e.to_string()),
-            Some(Ok(target)) if target.endpoint.is_wildcard() => {
-                return invalid("endpoint", "must name one endpoint, not a wildcard".into());
-            }
-            _ => {}
+        if let Some(target) = &self.endpoint {
+            check_endpoint(target).map_err(|message| invalid("endpoint", message))?;
         }
         if let Some(target) = &self.redirect {
-            let uri = target.parse::<Uri>().ok().filter(|uri| uri.query().is_none() && !target.contains('#'));
-            let is_path = target.starts_with('/') && !target.starts_with("//");
-            if !uri.is_some_and(|uri| is_path || matches!(uri.scheme_str(), Some("http" | "https"))) {
-                return invalid(
-                    "redirect",
-                    format!("{target:?} must be a path or an http(s) URL, without a query"),
-                );
-            }
-            if is_path && self.pattern().matches_path(target) {
-                return invalid(
-                    "redirect",
-                    format!(
-                        "{target} matches this route again, which is a redirect loop; to redirect only one path, write \
-                         path: \"= {}\"",
-                        self.split_path().0
-                    ),
-                );
-            }
+            self.check_redirect(target).map_err(|message| invalid("redirect", message))?;
         }
-        self.respond.as_ref().map_or(Ok(()), |respond| respond.validate(&format!("{key}.respond")))
+        if let Some(respond) = &self.respond {
+            respond.validate(&format!("{key}.respond"))?;
+        }
+        Ok(())
     }
 
-    /// The path without its `=`, and whether it had one.
+    fn check_path(&self) -> Result<(), String> {
+        if self.path.contains(['*', '?', '#', ';']) || path::segments(self.split_path().0).is_none() {
+            let message = "must be a plain prefix like /api or an exact path like \"= /api\", without wildcards, a query \
+                           or dot segments";
+            return Err(format!("{:?} {message}", self.path));
+        }
+        if let Some(syntax) = pattern_syntax(&self.path) {
+            let fix = "routes have no parameters, lists or regular expressions; use the prefix before it, or \
+                       percent-encode a literal character";
+            return Err(format!("{:?} contains {syntax:?}, but {fix}", self.path));
+        }
+        Ok(())
+    }
+
+    fn check_redirect(&self, target: &str) -> Result<(), String> {
+        let uri = target.parse::<Uri>().ok().filter(|uri| uri.query().is_none() && !target.contains('#'));
+        let is_path = target.starts_with('/') && !target.starts_with("//");
+        if !uri.is_some_and(|uri| is_path || matches!(uri.scheme_str(), Some("http" | "https"))) {
+            return Err(format!("{target:?} must be a path or an http(s) URL, without a query"));
+        }
+        if is_path && self.pattern().matches_path(target) {
+            return Err(format!(
+                "{target} matches this route again, which is a redirect loop; to redirect only one path, write \
+                 path: \"= {}\"",
+                self.split_path().0
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the path without its `=`, and whether it had one.
     pub(super) fn split_path(&self) -> (&str, bool) {
         self.path.strip_prefix('=').map_or((&self.path, false), |path| (path.trim_start(), true))
     }
@@ -129,7 +124,11 @@ impl RouteConfig {
         let segments = path::segments(path).unwrap_or_default();
         RequestPattern {
             segments: segments.into_iter().map(|segment| Cow::Owned(segment.into_owned())).collect(),
-            trailing_slash: is_whole.then(|| path.ends_with('/')),
+            extent: if is_whole {
+                Extent::Whole { has_trailing_slash: path.ends_with('/') }
+            } else {
+                Extent::Prefix
+            },
             methods: self
                 .methods
                 .iter()
@@ -144,49 +143,89 @@ impl RouteConfig {
     }
 }
 
-/// What marks a path as another router's pattern. Literal paths such as `/v1/jobs:run` and `/$metadata` have none.
+fn check_method(method: &str) -> Result<(), String> {
+    // These are valid tokens, but no request that reaches a route has one.
+    if method.contains(['*', '|']) || ["ANY", "ALL", "CONNECT"].contains(&&*method.to_ascii_uppercase()) {
+        let fix = "list one method per item, or remove the key to match all";
+        return Err(format!("{method:?} matches no request; {fix}"));
+    }
+    if Method::try_from(method).is_err() {
+        return Err(format!("{method:?} is not an HTTP method"));
+    }
+    Ok(())
+}
+
+fn check_endpoint(target: &str) -> Result<(), String> {
+    let key = target.parse::<EndpointKey>().map_err(|error| error.to_string())?;
+    if key.endpoint.is_wildcard() {
+        return Err("must name one endpoint, not a wildcard".into());
+    }
+    Ok(())
+}
+
+/// Returns the characters that mark a path as another router's pattern. Literal paths such as `/v1/jobs:run` and
+/// `/$metadata` have none.
 fn pattern_syntax(path: &str) -> Option<&'static str> {
     let marks = ["{", "}", "<", ">", "[", "]", "|", "^", "/:", ".:", "-:", "(:", "/(", ".+", ",/", " /"];
     let path = path.trim_start_matches(['=', ' ']);
-    marks.into_iter().find(|mark| path.contains(mark)).or(path.ends_with('$').then_some("$"))
+    if let Some(mark) = marks.into_iter().find(|mark| path.contains(mark)) {
+        return Some(mark);
+    }
+    if path.ends_with('$') { Some("$") } else { None }
 }
 
 /// The paths and methods of a route.
 pub(crate) struct RequestPattern {
     pub(crate) segments: Vec<Segment<'static>>,
-    /// For an exact path, whether it ends with a slash. `None` for a prefix.
-    pub(crate) trailing_slash: Option<bool>,
-    /// Empty: all.
+    extent: Extent,
+    /// The methods that match. An empty list matches all.
     pub(crate) methods: Vec<Method>,
 }
 
+/// The part of a request's path that a route's segments must cover.
+enum Extent {
+    Prefix,
+    Whole { has_trailing_slash: bool },
+}
+
 impl RequestPattern {
-    /// `segments` are those of `path`.
+    /// Whether the route is for one path, as in `= /app`, rather than for a prefix.
+    pub(crate) fn is_whole_path(&self) -> bool {
+        matches!(self.extent, Extent::Whole { .. })
+    }
+
+    /// Whether the route matches `path`, which the caller has split into `segments`.
     pub(crate) fn matches(&self, path: &str, segments: &[Segment<'_>], matching: Matching) -> bool {
-        let is_whole = |slash: bool| {
-            segments.len() == self.segments.len()
-                && (matching == Matching::Loose || slash == path.ends_with('/'))
-        };
-        path::starts_with(segments, &self.segments, matching) && self.trailing_slash.is_none_or(is_whole)
+        if !path::starts_with(segments, &self.segments, matching) {
+            return false;
+        }
+        match self.extent {
+            Extent::Prefix => true,
+            Extent::Whole { has_trailing_slash } => {
+                segments.len() == self.segments.len()
+                    && (matching == Matching::Loose || has_trailing_slash == path.ends_with('/'))
+            }
+        }
     }
 
     pub(super) fn matches_path(&self, path: &str) -> bool {
         path::segments(path).is_some_and(|segments| self.matches(path, &segments, Matching::Exact))
     }
 
+    /// Whether the route matches the method. A route for GET also matches HEAD.
     pub(crate) fn matches_method(&self, method: &Method, matching: Matching) -> bool {
         let is = |name: &Method| match matching {
             Matching::Exact => name == method,
             Matching::Loose => name.as_str().eq_ignore_ascii_case(method.as_str()),
         };
         self.methods.is_empty()
-            || self.methods.iter().any(|own| is(own) || own == Method::GET && is(&Method::HEAD))
+            || self.methods.iter().any(|own| is(own) || (own == Method::GET && is(&Method::HEAD)))
     }
 
-    /// Whether it matches every one of `methods`, where none stands for all.
+    /// Whether the route matches every one of `methods`, where an empty list stands for all methods.
     pub(super) fn covers_methods(&self, methods: &[Method]) -> bool {
         let is_covered = |method| self.matches_method(method, Matching::Exact);
-        self.methods.is_empty() || !methods.is_empty() && methods.iter().all(is_covered)
+        self.methods.is_empty() || (!methods.is_empty() && methods.iter().all(is_covered))
     }
 }
 

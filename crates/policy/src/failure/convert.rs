@@ -16,7 +16,7 @@ impl Failure {
     /// Classifies a Pingora error.
     pub fn of(error: &Error) -> Failure {
         if let ErrorType::CustomCode(code, _) = error.etype() {
-            // It has the released code of `TunnelOverloaded`.
+            // `LinkOverloaded` shares the released code of `TunnelOverloaded`, so only its message identifies it.
             if error
                 .context
                 .as_ref()

@@ -1,6 +1,7 @@
 //! Errors that a node returns itself, with the status, code and message of each.
 //!
-//! Every code also needs an entry in [`piko_wire::failure::catalog`].
+//! Every code also needs an entry in [`piko_wire::failure::catalog`]. `convert.rs` converts a [`Failure`] to and from
+//! the errors of Pingora and other crates.
 
 mod convert;
 
@@ -60,17 +61,17 @@ pub enum Failure {
     UpgradeWithBody,
     /// The body of any other upgrade request exceeds the buffer limit.
     UpgradeBodyTooLarge,
-    /// A transfer coding other than `chunked`.
+    /// The request has a transfer coding other than `chunked`.
     TransferCoding,
     /// A request for a TCP connection has no suitable upgrade.
     UpgradeRequired,
     /// The request headers exceed the limit.
     HeadersTooLarge,
-    /// A TCP connection or a UDP flow to an endpoint without such a listener.
+    /// A TCP connection or a UDP flow is for an endpoint without such a listener.
     NotTcp,
-    /// An HTTP request to a TCP-only endpoint.
+    /// An HTTP request is for an endpoint that serves only TCP.
     NotHttp,
-    /// An HTTP request for the host of a TCP endpoint, on a TLS connection for another name.
+    /// An HTTP request for the host of a TCP endpoint came on a TLS connection for another name.
     Misdirected,
     /// The endpoint no longer has an upstream.
     NoUpstream,
@@ -102,17 +103,17 @@ pub enum Failure {
     Draining,
     /// A fail-closed plugin failed.
     Plugin,
-    /// The same, because its backend or the store failed.
+    /// A fail-closed plugin failed because its backend or the store did.
     PluginBackend,
     /// The request body exceeds a limit of the endpoint or a plugin.
     BodyTooLarge,
-    /// A bug in the node.
+    /// The node has hit a bug.
     Internal,
     /// The client stopped sending the request body.
     RequestTimeout,
-    /// The client disconnected before the response was complete. For logs and metrics only.
+    /// The client disconnected before the response was complete. This appears only in logs and metrics.
     ClientClosed,
-    /// The client stopped reading the response and was disconnected. For logs and metrics only.
+    /// The client stopped reading the response and was disconnected. This appears only in logs and metrics.
     ClientStalled,
 }
 
@@ -139,7 +140,7 @@ const fn of_agent(failure: AgentFailure) -> (StatusCode, &'static str, &'static 
 }
 
 impl Failure {
-    /// All failures.
+    /// Every failure, for lookups by code. A new variant must be added here.
     pub const ALL: &[Failure] = &[
         Failure::Denied(Denied::Missing),
         Failure::Denied(Denied::Unsupported),
@@ -200,7 +201,7 @@ impl Failure {
         Failure::ClientStalled,
     ];
 
-    /// The failure with this error code.
+    /// Returns the first failure in [`Failure::ALL`] that has this error code.
     pub fn of_code(code: &str) -> Option<Failure> {
         Failure::ALL.iter().copied().find(|failure| failure.reply().code == code)
     }
@@ -237,7 +238,7 @@ impl Failure {
             }
             Failure::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "rate_limited", "too many requests"),
             Failure::AmbiguousPath => (StatusCode::BAD_REQUEST, "ambiguous_path", "the path is ambiguous"),
-            // The same message as in Piko in Go; clients may match on it.
+            // Go Piko sends the same message, and clients may match on it.
             Failure::MissingEndpoint => (StatusCode::BAD_REQUEST, "missing_endpoint", "missing endpoint id"),
             Failure::InvalidEndpoint => (StatusCode::BAD_REQUEST, "invalid_endpoint", "invalid endpoint id"),
             Failure::InvalidDestination => of_agent(AgentFailure::InvalidDestination),
@@ -247,7 +248,7 @@ impl Failure {
             Failure::TargetTooLong => {
                 (StatusCode::URI_TOO_LONG, "uri_too_long", "request target is too long")
             }
-            // 501, not 405: no resource supports the method (RFC 9110, section 9.1).
+            // The status is 501 rather than 405, since no resource supports the method (RFC 9110, section 9.1).
             Failure::Connect => {
                 (StatusCode::NOT_IMPLEMENTED, "connect_not_supported", "CONNECT is not supported")
             }
@@ -287,7 +288,7 @@ impl Failure {
                 "headers_too_large",
                 "request headers are too large",
             ),
-            // 400, not 502: nothing failed, and no other node would do better.
+            // The status is 400 rather than 502, since nothing failed and no other node would do better.
             Failure::NotTcp => {
                 (StatusCode::BAD_REQUEST, "endpoint_not_tcp", "endpoint serves HTTP, not TCP connections")
             }
@@ -300,7 +301,7 @@ impl Failure {
                 "this host needs a TLS connection of its own",
             ),
             Failure::NoUpstream => (StatusCode::BAD_GATEWAY, "no_upstream", "no available upstreams"),
-            // The same message as in Piko in Go; clients may match on it.
+            // Go Piko sends the same message, and clients may match on it.
             Failure::EndpointUnknown => {
                 (StatusCode::BAD_GATEWAY, "endpoint_unknown", "no available upstreams")
             }
@@ -390,7 +391,8 @@ impl Failure {
         )
     }
 
-    /// Whether the endpoint's upstream is missing, has failed or is overloaded, so that another endpoint might do better.
+    /// Whether the endpoint's upstream is missing, has failed or is overloaded, so that another endpoint might do
+    /// better.
     pub fn is_upstream_failure(self) -> bool {
         matches!(self.reply().status, StatusCode::BAD_GATEWAY | StatusCode::GATEWAY_TIMEOUT)
             || matches!(
@@ -406,7 +408,7 @@ impl Failure {
 }
 
 impl Reply {
-    /// The JSON body, with a trailing newline as in Piko in Go.
+    /// Returns the JSON body, which ends with a newline as Go Piko's does.
     pub fn body(&self, fields: BodyFields<'_>) -> String {
         piko_wire::failure::body(self.message, self.code, fields)
     }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use piko_wire::EndpointKey;
 
-/// An idle endpoint may send this much of its rate at once. It also absorbs late timers.
+/// The time's worth of its rate that an idle endpoint may send at once. This also absorbs late timers.
 const BURST: Duration = Duration::from_millis(100);
-/// Larger reservations would make concurrent streams wait for each other.
+/// The maximum size of a reservation. Larger ones would make concurrent streams wait for each other.
 const MAX_CHUNK: u64 = 64 << 10;
 /// Below this many endpoints, removing idle ones is not worth a scan.
 const MIN_PRUNE_LEN: usize = 64;
@@ -22,7 +22,8 @@ pub(crate) struct Bandwidth {
 
 struct Endpoints {
     throttles: HashMap<EndpointKey, Throttle>,
-    /// Clients choose the names that a pattern matches, so idle entries are removed at this size.
+    /// The number of throttles at which idle ones are removed. Clients choose the names that a pattern matches, so the
+    /// map would otherwise grow without bound.
     prune_len: usize,
 }
 
@@ -32,7 +33,7 @@ pub(crate) struct Throttle(Arc<Budget>);
 
 struct Budget {
     bytes_per_second: u64,
-    /// When all bytes reserved so far will have been sent at the configured rate.
+    /// For each direction, the time at which all bytes reserved so far will have been sent at the configured rate.
     upload: Mutex<Instant>,
     download: Mutex<Instant>,
 }
@@ -43,6 +44,7 @@ impl Bandwidth {
         Bandwidth { bytes_per_second: bytes_per_second.max(1), endpoints: Mutex::new(endpoints) }
     }
 
+    /// Returns the endpoint's throttle, which is created on first use.
     pub(crate) fn of(&self, endpoint: &EndpointKey) -> Throttle {
         let mut endpoints = self.endpoints.lock();
         if let Some(throttle) = endpoints.throttles.get(endpoint) {
@@ -74,7 +76,7 @@ impl Throttle {
         self.reserve(&self.0.download, bytes, Instant::now())
     }
 
-    /// The most to reserve at once, so that data flows evenly and a canceled stream wastes little.
+    /// Returns the maximum to reserve at once, so that data flows evenly and a canceled stream wastes little.
     pub(crate) fn max_chunk(&self) -> usize {
         (self.0.bytes_per_second / 10).clamp(1, MAX_CHUNK) as usize
     }

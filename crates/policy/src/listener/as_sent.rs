@@ -1,9 +1,9 @@
 //! A request as the client sent it, before any route, plugin or header edit.
 //!
-//! Between nodes it travels in `x-piko-forward`, which every release drops from the requests of clients and withholds from
-//! services. The first value is `for=ADDRESS;proto=SCHEME`. Each proxy that reported the address without being vouched for
-//! follows as `unvouched=ADDRESS`. Further values restore what a login depends on, where the relayed request differs:
-//! `NAME=VALUE`, or `NAME` alone for a header that the client did not send.
+//! Between nodes, the request travels in `x-piko-forward`, which every release drops from the requests of clients and
+//! withholds from services. The first value is `for=ADDRESS;proto=SCHEME`. Each proxy that reported the address without
+//! being vouched for follows as `unvouched=ADDRESS`. Further values restore what a login depends on, where the relayed
+//! request differs: `NAME=VALUE`, or `NAME` alone for a header that the client did not send.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, request};
 use piko_wire::headers::{FORWARD, FORWARDED_PREFIX, REQUEST_ID};
@@ -18,12 +18,12 @@ const TARGET: &str = ":path";
 /// A node of 0.6.0 or earlier takes this for the name of a header, which no login reads.
 const UNVOUCHED: &str = "unvouched=";
 
-/// What a listener's policy decides on.
+/// The parts of the client's original request that a listener's policy decides on.
 #[derive(Clone, Default)]
 pub struct AsSent {
     pub(super) client: ClientAddress,
     pub(super) is_secure: bool,
-    /// Only if the node has logins, and only with the headers that they depend on.
+    /// The request head, with only the headers that logins depend on. It is `None` unless the node has logins.
     pub(super) head: Option<Box<RequestHeader>>,
 }
 
@@ -31,6 +31,7 @@ fn login_headers() -> impl Iterator<Item = HeaderName> {
     piko_login::REQUEST_HEADERS.into_iter().map(HeaderName::from_static).chain([FORWARDED_PREFIX, REQUEST_ID])
 }
 
+/// Copies the parts of a head that logins depend on.
 fn login_head(head: &request::Parts) -> request::Parts {
     let (mut copy, ()) = Request::new(()).into_parts();
     copy.method = head.method.clone();
@@ -51,7 +52,7 @@ impl AsSent {
         AsSent { client, is_secure, head: head.map(|head| Box::new(login_head(head).into())) }
     }
 
-    /// The client's address.
+    /// Returns the client's address, and how far it can be trusted.
     pub fn client(&self) -> &ClientAddress {
         &self.client
     }
@@ -61,17 +62,18 @@ impl AsSent {
         self.is_secure
     }
 
-    /// Takes the sessions that the node's policies have refreshed, so that the listener's does not refresh them again.
+    /// Applies the session cookies that the node's policies have refreshed, so that the listener's policy does not
+    /// refresh them again.
     pub fn renew_sessions(&mut self, state: &PolicyState) {
         let Some(head) = self.head.as_deref_mut() else { return };
-        for (_, cookie) in
-            state.effects.response_headers.iter().filter(|(name, _)| name == http::header::SET_COOKIE)
-        {
-            edit_headers(head, |headers| piko_login::apply_cookie(headers, cookie));
+        for (name, cookie) in &state.effects.response_headers {
+            if name == http::header::SET_COOKIE {
+                edit_headers(head, |headers| piko_login::apply_cookie(headers, cookie));
+            }
         }
     }
 
-    /// Adds itself to a request for another node.
+    /// Encodes the original request in `x-piko-forward`, on a request for another node.
     pub fn write(&self, relayed: &mut request::Parts) {
         let scheme = if self.is_secure { "https" } else { "http" };
         // A listener has only an allow list, so an address that must not admit is withheld from it.
@@ -84,27 +86,16 @@ impl AsSent {
             values.push(format!("{UNVOUCHED}{proxy}").into_bytes());
         }
         if let Some(sent) = self.head.as_deref() {
-            let pair = |name: &str, value: &[u8]| [name.as_bytes(), b"=", value].concat();
-            values.extend(
-                (sent.method != relayed.method).then(|| pair(METHOD, sent.method.as_str().as_bytes())),
-            );
-            values.extend((target(sent) != target(relayed)).then(|| pair(TARGET, target(sent).as_bytes())));
-            for name in
-                login_headers().filter(|name| sent.headers.get_all(name) != relayed.headers.get_all(name))
-            {
-                values.push(name.as_str().into());
-                values.extend(
-                    sent.headers.get_all(&name).iter().map(|value| pair(name.as_str(), value.as_bytes())),
-                );
-            }
+            push_differences(sent, relayed, &mut values);
         }
+
         relayed.headers.remove(FORWARD);
         // Valid values remain valid with a name in front.
         let values = values.into_iter().filter_map(|value| HeaderValue::try_from(value).ok());
         relayed.headers.extend(values.map(|value| (FORWARD, value)));
     }
 
-    /// Reads it from another node's request. Returns `None` if that node is of a release that does not send it.
+    /// Decodes the original request from another node's. Returns `None` if that node's release does not send it.
     pub fn read(relayed: &request::Parts) -> Option<AsSent> {
         let mut values = relayed.headers.get_all(FORWARD).iter().peekable();
         let (client, scheme) = values.next()?.to_str().ok()?.strip_prefix("for=")?.split_once(";proto=")?;
@@ -117,19 +108,52 @@ impl AsSent {
             Some(proxies) => ClientAddress::reported(client.parse().ok(), proxies),
             None => ClientAddress::default(),
         };
-        let mut head = login_head(relayed);
-        // A value that cannot be read leaves no session to admit the request with.
-        let is_restored = values.all(|value| restore(&mut head, value.as_bytes()).is_some());
-        let head = is_restored.then(|| Box::new(head.into()));
+
+        let head = restored_head(relayed, values);
         Some(AsSent { client, is_secure: scheme == "https", head })
     }
 
-    /// Removes it from a request for an agent.
+    /// Removes the encoded request from the headers of a request for an agent.
     pub fn remove(headers: &mut HeaderMap) {
         headers.remove(FORWARD);
     }
 }
 
+/// Appends the values from which [`restore`] turns the head of `relayed` back into `sent`.
+fn push_differences(sent: &request::Parts, relayed: &request::Parts, values: &mut Vec<Vec<u8>>) {
+    let pair = |name: &str, value: &[u8]| [name.as_bytes(), b"=", value].concat();
+    if sent.method != relayed.method {
+        values.push(pair(METHOD, sent.method.as_str().as_bytes()));
+    }
+    if target(sent) != target(relayed) {
+        values.push(pair(TARGET, target(sent).as_bytes()));
+    }
+    for name in login_headers() {
+        if sent.headers.get_all(&name) == relayed.headers.get_all(&name) {
+            continue;
+        }
+        // The name alone removes the relayed values, and each pair then appends one that the client sent.
+        values.push(name.as_str().into());
+        for value in sent.headers.get_all(&name) {
+            values.push(pair(name.as_str(), value.as_bytes()));
+        }
+    }
+}
+
+/// Rebuilds the client's head. Returns `None` if a value cannot be read, which leaves no session to admit the request
+/// with.
+fn restored_head<'v>(
+    relayed: &request::Parts,
+    differences: impl Iterator<Item = &'v HeaderValue>,
+) -> Option<Box<RequestHeader>> {
+    let mut head = login_head(relayed);
+    for difference in differences {
+        restore(&mut head, difference.as_bytes())?;
+    }
+    Some(Box::new(head.into()))
+}
+
+/// Undoes one difference. Returns `None` if it is malformed.
 fn restore(head: &mut request::Parts, item: &[u8]) -> Option<()> {
     let mut parts = item.splitn(2, |byte| *byte == b'=');
     match (str::from_utf8(parts.next()?).ok()?, parts.next()) {
@@ -138,7 +162,9 @@ fn restore(head: &mut request::Parts, item: &[u8]) -> Option<()> {
         (name, Some(value)) => {
             head.headers.append(name.parse::<HeaderName>().ok()?, value.try_into().ok()?);
         }
-        (name, None) => drop(head.headers.remove(name)),
+        (name, None) => {
+            head.headers.remove(name);
+        }
     }
     Some(())
 }

@@ -14,7 +14,7 @@ use crate::auth::denial::Denial;
 use crate::auth::login;
 use crate::auth::request::{AuthRequest, Identity, stripped_prefix};
 use crate::failure::Failure;
-use crate::matcher::claims::{ClaimRules, ClaimValue};
+use crate::matcher::claims::{ClaimRules, ClaimValue, ClaimsConfig};
 use crate::matcher::networks::Networks;
 use crate::request::Stop;
 use crate::set::PolicySet;
@@ -30,15 +30,17 @@ const MAX_EMAIL: usize = 256;
 #[derive(Debug)]
 pub struct ListenerGuard {
     allow_ips: Option<Networks>,
-    /// Names in `proxy.logins`, of which one must have an allowed user.
+    /// The names in `proxy.logins` and their rules. One of these logins must have an allowed user.
     logins: Vec<(String, ClaimRules)>,
-    /// Clients name an address behind the listener.
+    /// Whether clients name an address behind the listener.
     has_destinations: bool,
+    /// The value that tells the agent which of its listeners' policies a stream has passed.
     tag: HeaderValue,
     digest: Option<[u8; 8]>,
 }
 
-/// The result of a listener's policy, not yet applied to the request.
+/// The result of a listener's policy, not yet applied to the request. An allowed request has an identity only if a
+/// login has admitted it.
 pub struct ListenerDecision(Result<Option<Identity>, Denial>);
 
 impl ListenerGuard {
@@ -53,71 +55,31 @@ impl ListenerGuard {
     /// Compiles the policy of an agent's listener `id`.
     ///
     /// # Errors
-    /// Tells the agent why this node cannot enforce it.
+    /// Fails with a message for the agent if this node cannot enforce the policy.
     pub fn new(
         policy: &ListenerPolicy,
         id: u64,
         route: &RouteKey,
         set: &PolicySet,
     ) -> Result<ListenerGuard, String> {
-        if let Some(key) = policy.unknown.keys().next() {
-            return Err(format!("this node does not support the policy key {key:.64?}; upgrade it"));
+        check_supported(policy)?;
+        if policy.destinations {
+            check_destinations(route, set)?;
         }
-        let emails = || policy.logins.iter().flat_map(|login| &login.allow_emails);
-        if policy.logins.len() > MAX_LOGINS
-            || policy.allow_ips.len() + emails().count() > MAX_ITEMS
-            || emails().any(|email| email.len() > MAX_EMAIL)
-        {
-            return Err(format!(
-                "a listener has at most {MAX_LOGINS} logins, and {MAX_ITEMS} addresses and emails"
-            ));
-        }
-        match route.protocol {
-            Protocol::Tcp if policy.destinations && !set.authenticates(&route.endpoint) => {
-                return Err(format!(
-                    "anyone could reach the destinations of {}; the node's operator must set proxy.auth, or \
-                     access.any_of for the endpoint",
-                    route.endpoint
-                ));
-            }
-            Protocol::Http if policy.destinations && !set.domains.port_hosts => {
-                return Err(
-                    "destinations of an HTTP listener need proxy.port_hosts: true on the nodes".into()
-                );
-            }
-            _ => {}
-        }
-        let mut guard = ListenerGuard {
-            allow_ips: None,
-            logins: Vec::new(),
+        let allow_ips =
+            if policy.allow_ips.is_empty() { None } else { Some(Networks::parse(&policy.allow_ips)?) };
+        let logins = compile_logins(policy, set)?;
+        let digest = rules_digest(policy, allow_ips.as_ref());
+        Ok(ListenerGuard {
+            allow_ips,
+            logins,
             has_destinations: policy.destinations,
             tag: listener_tag(id),
-            digest: None,
-        };
-        if !policy.allow_ips.is_empty() {
-            guard.allow_ips = Some(Networks::parse(&policy.allow_ips)?);
-        }
-        for login in &policy.logins {
-            if !set.logins.as_ref().is_some_and(|logins| logins.contains(&login.name)) {
-                return Err(format!(
-                    "the node has no login {:?}; its operator defines them in proxy.logins",
-                    login.name
-                ));
-            }
-            let emails: Vec<_> = login.allow_emails.iter().cloned().map(ClaimValue::Text).collect();
-            let claims = (!emails.is_empty()).then(|| ("email".to_owned(), emails));
-            guard.logins.push((login.name.clone(), ClaimRules::new(&claims.into_iter().collect())));
-        }
-        if guard.allow_ips.is_some() || !guard.logins.is_empty() {
-            let logins =
-                policy.logins.iter().map(|login| (&login.name, BTreeSet::from_iter(&login.allow_emails)));
-            let rules = (guard.allow_ips.as_ref().map(Networks::canonical), BTreeSet::from_iter(logins));
-            guard.digest = Sha256::digest(serde_json::json!(rules).to_string()).first_chunk().copied();
-        }
-        Ok(guard)
+            digest,
+        })
     }
 
-    /// Identifies its access rules on every node, whatever their order. `None` if it has none.
+    /// Returns a hash that identifies the access rules on every node, whatever their order. It is `None` without rules.
     pub fn digest(&self) -> Option<[u8; 8]> {
         self.digest
     }
@@ -129,14 +91,16 @@ impl ListenerGuard {
 
     /// The names of the rules that keep out an anonymous client.
     pub fn guards(&self) -> impl Iterator<Item = &'static str> {
-        let ips = self.allow_ips.as_ref().filter(|networks| !networks.is_universal()).map(|_| "ips");
-        ips.into_iter().chain(self.logins.first().map(|_| "login"))
+        let restricts_ips = self.allow_ips.as_ref().is_some_and(|networks| !networks.is_universal());
+        let ips = if restricts_ips { Some("ips") } else { None };
+        let login = if self.logins.is_empty() { None } else { Some("login") };
+        ips.into_iter().chain(login)
     }
 
     /// Tells the agent which policy a stream has passed, and the destination that its client named.
     ///
     /// # Errors
-    /// If there is a destination and the listener has a fixed address, which an earlier agent would dial instead.
+    /// Fails if there is a destination and the listener has a fixed address, which an earlier agent would dial instead.
     pub fn address_stream(
         guard: Option<&ListenerGuard>,
         destination: Option<&DestinationAddr>,
@@ -171,6 +135,7 @@ impl ListenerGuard {
         if self.logins.is_empty() {
             return ListenerDecision(Ok(None));
         }
+
         let mut denial = Denial::default();
         // A reload may have removed a login, which then admits nobody.
         if let (Some(logins), Some(head), Protocol::Http) = (&set.logins, &sent.head, protocol) {
@@ -199,7 +164,7 @@ impl ListenerDecision {
     /// Adds the user to the upstream request's `headers`, and records the decision and any renewed cookies.
     ///
     /// # Errors
-    /// If the request is denied.
+    /// Returns the client's response if the request is denied.
     pub fn apply(self, headers: &mut HeaderMap, state: &mut PolicyState) -> Result<(), Stop> {
         match self.0 {
             Ok(None) => Ok(()),
@@ -214,4 +179,68 @@ impl ListenerDecision {
             }
         }
     }
+}
+
+/// Rejects a policy that has a key from a later release, or that exceeds the size limits.
+fn check_supported(policy: &ListenerPolicy) -> Result<(), String> {
+    if let Some(key) = policy.unknown.keys().next() {
+        return Err(format!("this node does not support the policy key {key:.64?}; upgrade it"));
+    }
+    let emails = || policy.logins.iter().flat_map(|login| &login.allow_emails);
+    if policy.logins.len() > MAX_LOGINS
+        || policy.allow_ips.len() + emails().count() > MAX_ITEMS
+        || emails().any(|email| email.len() > MAX_EMAIL)
+    {
+        return Err(format!(
+            "a listener has at most {MAX_LOGINS} logins, and {MAX_ITEMS} addresses and emails"
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that the node's settings let the clients of this route name destinations.
+fn check_destinations(route: &RouteKey, set: &PolicySet) -> Result<(), String> {
+    match route.protocol {
+        Protocol::Tcp if !set.authenticates(&route.endpoint) => Err(format!(
+            "anyone could reach the destinations of {}; the node's operator must set proxy.auth, or \
+             access.any_of for the endpoint",
+            route.endpoint
+        )),
+        Protocol::Http if !set.domains.port_hosts => {
+            Err("destinations of an HTTP listener need proxy.port_hosts: true on the nodes".into())
+        }
+        Protocol::Tcp | Protocol::Http => Ok(()),
+    }
+}
+
+/// Turns each login's email patterns into claim rules. Fails if the node has no login of that name.
+fn compile_logins(policy: &ListenerPolicy, set: &PolicySet) -> Result<Vec<(String, ClaimRules)>, String> {
+    let mut compiled = Vec::new();
+    for login in &policy.logins {
+        if !set.logins.as_ref().is_some_and(|logins| logins.contains(&login.name)) {
+            return Err(format!(
+                "the node has no login {:?}; its operator defines them in proxy.logins",
+                login.name
+            ));
+        }
+        let mut claims = ClaimsConfig::new();
+        if !login.allow_emails.is_empty() {
+            claims.insert(
+                "email".to_owned(),
+                login.allow_emails.iter().cloned().map(ClaimValue::Text).collect(),
+            );
+        }
+        compiled.push((login.name.clone(), ClaimRules::new(&claims)));
+    }
+    Ok(compiled)
+}
+
+/// Computes [`ListenerGuard::digest`] from the rules in a canonical order.
+fn rules_digest(policy: &ListenerPolicy, allow_ips: Option<&Networks>) -> Option<[u8; 8]> {
+    if allow_ips.is_none() && policy.logins.is_empty() {
+        return None;
+    }
+    let logins = policy.logins.iter().map(|login| (&login.name, BTreeSet::from_iter(&login.allow_emails)));
+    let rules = (allow_ips.map(Networks::canonical), BTreeSet::from_iter(logins));
+    Sha256::digest(serde_json::json!(rules).to_string()).first_chunk().copied()
 }

@@ -23,7 +23,7 @@ pub enum ClaimValue {
     Boolean(bool),
 }
 
-/// Every claim must have one of its accepted values.
+/// Compiled rules on claims. Every claim that they name must have one of its accepted values.
 #[derive(Debug, Default)]
 pub(crate) struct ClaimRules(Vec<(String, Vec<WildMatch>)>);
 
@@ -32,16 +32,21 @@ impl ClaimRules {
         ClaimRules::union([config])
     }
 
-    /// The rules with the accepted values of all `configs`.
+    /// Returns the rules that accept the values of all `configs`.
     pub(crate) fn union<'c>(configs: impl IntoIterator<Item = &'c ClaimsConfig>) -> ClaimRules {
         let mut rules = BTreeMap::<&str, Vec<WildMatch>>::new();
         let mut seen = HashSet::new();
         for (name, values) in configs.into_iter().flatten() {
-            let patterns = values.iter().map(ClaimValue::pattern);
-            let patterns =
-                patterns.map(|text| if name == "email" { text.to_ascii_lowercase() } else { text });
-            let new = patterns.filter(|text| seen.insert((name, text.clone())));
-            rules.entry(name).or_default().extend(new.map(|text| WildMatch::new(&text)));
+            let accepted = rules.entry(name).or_default();
+            for value in values {
+                let mut pattern = value.pattern();
+                if name == "email" {
+                    pattern.make_ascii_lowercase();
+                }
+                if seen.insert((name, pattern.clone())) {
+                    accepted.push(WildMatch::new(&pattern));
+                }
+            }
         }
         ClaimRules(rules.into_iter().map(|(name, accepted)| (name.to_owned(), accepted)).collect())
     }
@@ -57,20 +62,23 @@ impl ClaimRules {
         })
     }
 
-    /// The first value that each pattern accepts, by the name in its rule. They decide any subset of these rules as all
-    /// of `claims` would.
+    /// Returns the first value that each pattern accepts, under the claim name in its rule. The result decides any
+    /// subset of these rules as all of `claims` would.
     pub(crate) fn accepted_values(&self, claims: &Claims) -> Claims {
-        let of_rule = |(name, accepted): &(String, Vec<WildMatch>)| {
-            let values = as_list(claim(claims, name)?);
+        let mut kept = Claims::new();
+        for (name, accepted) in &self.0 {
+            let values = claim(claims, name).map_or(&[][..], as_list);
             let first = |pattern| values.iter().position(|value| accepts(name, pattern, value));
             let found: BTreeSet<_> = accepted.iter().filter_map(first).collect();
-            (!found.is_empty())
-                .then(|| (name.clone(), found.into_iter().map(|at| values[at].clone()).collect()))
-        };
-        self.0.iter().filter_map(of_rule).collect()
+            if !found.is_empty() {
+                kept.insert(name.clone(), found.into_iter().map(|at| values[at].clone()).collect());
+            }
+        }
+        kept
     }
 }
 
+/// Whether a pattern accepts one value of the claim `name`.
 fn accepts(name: &str, pattern: &WildMatch, value: &Value) -> bool {
     match value {
         Value::String(text)
@@ -79,7 +87,7 @@ fn accepts(name: &str, pattern: &WildMatch, value: &Value) -> bool {
         {
             false
         }
-        // RFC 8693, section 4.2.
+        // A scope claim is a list that is separated by spaces (RFC 8693, section 4.2).
         Value::String(text) if matches!(name, "scope" | "scp") => {
             text.split(' ').any(|scope| pattern.matches(scope))
         }
@@ -120,7 +128,7 @@ impl fmt::Display for ClaimRules {
     }
 }
 
-/// The value of a claim. An unverified email address is no email address.
+/// Returns the value of a claim. An unverified email address counts as missing.
 pub(crate) fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
     let value = lookup(claims, name)?;
     if name == "email" && piko_login::has_unverified_email(claims) {
@@ -129,7 +137,7 @@ pub(crate) fn claim<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
     Some(value)
 }
 
-/// A claim by its name, or else by a dotted path such as `realm_access.roles`.
+/// Finds a claim by its name, or else by a dotted path such as `realm_access.roles`.
 fn lookup<'c>(claims: &'c Claims, name: &str) -> Option<&'c Value> {
     claims.get(name).or_else(|| {
         let (first, rest) = name.split_once('.')?;

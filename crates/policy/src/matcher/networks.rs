@@ -28,14 +28,14 @@ impl Networks {
         self.0.iter().map(IpNet::to_string).collect()
     }
 
-    /// Whether it has all of IPv4 or all of IPv6.
+    /// Whether the set has all of IPv4, or all of the global IPv6 addresses.
     pub fn is_universal(&self) -> bool {
         // 2000::/3 has every global unicast address (RFC 3587).
         let global = IpAddr::from([0x2000_u16, 0, 0, 0, 0, 0, 0, 0]);
-        self.0.iter().any(|net| net.prefix_len() == 0 || net.prefix_len() <= 3 && net.contains(&global))
+        self.0.iter().any(|net| net.prefix_len() == 0 || (net.prefix_len() <= 3 && net.contains(&global)))
     }
 
-    /// Whether it has every address of `other`.
+    /// Whether the set has every address of `other`.
     pub fn includes(&self, other: &Networks) -> bool {
         other.0.iter().all(|inner| self.0.iter().any(|outer| outer.contains(inner)))
     }

@@ -10,13 +10,14 @@ const WILDCARDS: [char; 2] = ['*', '?'];
 /// Values by pattern, in which `*` matches any text and `?` one character.
 pub struct PatternMap<T> {
     exact: HashMap<String, T>,
-    /// From least to most specific.
+    /// The patterns with wildcards, from least to most specific.
     globs: Vec<(WildMatch, T)>,
     /// Each glob is filed under the longer of its literal prefix and suffix.
     prefixes: Index,
     suffixes: Index,
 }
 
+/// The positions of globs by a literal prefix or suffix, and the lengths that those literals have.
 #[derive(Default)]
 struct Index {
     globs: HashMap<String, Vec<usize>>,
@@ -65,6 +66,7 @@ impl<T> PatternMap<T> {
 }
 
 impl Index {
+    /// Returns the globs that are filed under a part of a name. `part` cuts out the part of each length up to `max`.
     fn lookup<'a>(
         &'a self,
         max: usize,

@@ -1,12 +1,12 @@
 //! The bodies to which policies add filters.
 
-/// The bytes that a chain filters.
+/// The stream of bytes that a chain of filters applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Body {
     /// A request body.
     Request,
-    /// What a client sends on a WebSocket, a TCP connection or a UDP flow.
+    /// The bytes that a client sends on a WebSocket, a TCP connection or a UDP flow.
     Upgraded,
-    /// Anything on its way to the client.
+    /// All bytes on their way to the client, whatever the protocol.
     Response,
 }

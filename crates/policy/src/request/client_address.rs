@@ -1,6 +1,6 @@
 //! The address of a request's client, and whether it may admit the request.
 //!
-//! Every IP rule asks this type, so that none can believe more than another.
+//! Every IP rule goes through [`ClientAddress`], so that no rule can trust an address more than another does.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,12 +10,12 @@ use crate::matcher::networks::Networks;
 /// The address of a request's client, together with the reasons to doubt it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClientAddress {
-    /// It is `None` if a trusted proxy reported something that is not an address.
+    /// The address, or `None` if a trusted proxy reported something that is not an address.
     ip: Option<IpAddr>,
     /// The proxies that passed the address on although nobody has vouched for them, nearest first. Any of them may be
     /// the real client, or a TCP relay that passes on whatever its client wrote.
     unvouched_proxies: Box<[IpAddr]>,
-    /// A page of another endpoint made the browser send the request.
+    /// Whether a page of another endpoint made the browser send the request.
     is_for_foreign_page: bool,
 }
 
@@ -24,7 +24,7 @@ pub struct ClientAddress {
 pub(crate) enum IpDenial {
     /// The address itself breaks the rule, or is unknown.
     Address,
-    /// The address would pass, if it could be believed.
+    /// The address would pass, but the node does not trust it.
     Distrusted(Distrust),
 }
 
@@ -40,17 +40,17 @@ pub enum Distrust {
 }
 
 impl ClientAddress {
-    /// An address that the node has seen itself, or that only vouched proxies have reported.
+    /// Creates an address that the node has seen itself, or that only vouched proxies have reported.
     pub fn new(ip: Option<IpAddr>) -> ClientAddress {
         ClientAddress { ip: ip.map(|ip| ip.to_canonical()), ..ClientAddress::default() }
     }
 
-    /// An address that came through `unvouched_proxies`, of which the nearest is the first.
+    /// Creates an address that came through `unvouched_proxies`, which are listed nearest first.
     pub fn reported(ip: Option<IpAddr>, unvouched_proxies: Vec<IpAddr>) -> ClientAddress {
         ClientAddress { unvouched_proxies: unvouched_proxies.into_boxed_slice(), ..ClientAddress::new(ip) }
     }
 
-    /// The address for logs, limits, plugins and services. It may be forged, so it must not admit a request.
+    /// Returns the address for logs, limits, plugins and services. It may be forged, so it must not admit a request.
     pub fn ip(&self) -> Option<IpAddr> {
         self.ip
     }

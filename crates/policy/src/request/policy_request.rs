@@ -16,15 +16,15 @@ use crate::resolve::destination::Endpoints;
 
 /// A real or simulated request.
 pub struct PolicyRequest<'a> {
-    /// Routes edit its target. Its headers are the client's, and stay unchanged.
+    /// The request head. Routes edit its target, but its headers are the client's and stay unchanged.
     pub head: &'a mut RequestHeader,
-    /// As sent, with its port.
+    /// The host as the client sent it, with its port.
     pub host: &'a str,
-    /// The client used TLS, to the node or to a trusted proxy.
+    /// Whether the client used TLS, to the node or to a trusted proxy.
     pub is_secure: bool,
-    /// The client's address.
+    /// The client's address, and how far it can be trusted.
     pub client: &'a ClientAddress,
-    /// HTTP, or a TCP connection.
+    /// Whether this is an HTTP request or a TCP connection.
     pub protocol: Protocol,
     /// The client's certificate chain.
     pub certificates: &'a [Vec<u8>],
@@ -32,7 +32,7 @@ pub struct PolicyRequest<'a> {
     pub body_length: Option<u64>,
     /// The result of `proxy.auth`.
     pub token: &'a Token,
-    /// The cluster, for routes and forward auth.
+    /// The cluster's endpoints, which routes and forward auth look up.
     pub endpoints: &'a dyn Endpoints,
 }
 
@@ -42,15 +42,15 @@ pub(crate) struct Assumed<'a> {
     /// The name of the method that accepts it. `None` is an anonymous client.
     pub(crate) via: Option<&'a str>,
     pub(crate) claims: &'a Claims,
-    /// Every plugin allows the client too, with the claims that its entry requires.
+    /// Whether every plugin is assumed to allow the client too, with the claims that its entry requires.
     pub(crate) passes_plugins: bool,
 }
 
 /// The end of a request that is not forwarded.
 pub enum Stop {
-    /// With the node's error response.
+    /// The client gets the node's error response.
     Fail(Failure),
-    /// With a response from a policy or a plugin.
+    /// The client gets a response from a policy or a plugin.
     Respond(Box<Response<Bytes>>),
 }
 

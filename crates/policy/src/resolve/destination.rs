@@ -30,9 +30,9 @@ pub enum RequestedName<'a> {
 pub struct ResolvedEndpoint {
     /// The requested endpoint, spelled as it is registered.
     pub endpoint: EndpointKey,
-    /// The listener that serves it, if that is a wildcard.
+    /// The listener that serves the endpoint, if that listener is a wildcard.
     wildcard: Option<EndpointId>,
-    /// The name came from `Host`, so the service sees the same one.
+    /// Whether the name came from `Host`, so that the service sees the same one.
     by_host: bool,
 }
 
@@ -40,7 +40,7 @@ impl ResolvedEndpoint {
     /// Finds the listener for a requested name. If there is none, returns the name that it would have.
     ///
     /// # Errors
-    /// The host names no endpoint, or the name is invalid.
+    /// Fails if the host names no endpoint, or if the name is invalid.
     pub fn find(
         endpoints: &dyn Endpoints,
         tenant: &Option<TenantId>,
@@ -49,17 +49,17 @@ impl ResolvedEndpoint {
         resolve(endpoints.names(), &|key| endpoints.liveness(key), tenant, requested)
     }
 
-    /// The destination of an endpoint that a route or a plugin names.
+    /// Finds the listener for an endpoint that a route or a plugin names.
     pub fn named(endpoints: &dyn Endpoints, key: &EndpointKey) -> ResolvedEndpoint {
         by_name(endpoints.names(), &|key| endpoints.liveness(key), &key.tenant, &key.endpoint)
     }
 
-    /// Whether a wildcard listener serves it.
+    /// Whether a wildcard listener serves the endpoint.
     pub fn is_under_wildcard(&self) -> bool {
         self.wildcard.is_some()
     }
 
-    /// An endpoint that is not served by a wildcard.
+    /// Returns an endpoint that is its own listener, without looking for a wildcard.
     pub fn exact(endpoint: EndpointKey) -> ResolvedEndpoint {
         ResolvedEndpoint { endpoint, wildcard: None, by_host: false }
     }
@@ -73,11 +73,12 @@ impl ResolvedEndpoint {
     /// Whether `permits` allows every name that the request can reach. A service behind a wildcard dispatches on
     /// `Host`, so a token for one endpoint, named in a header, must not give access to another one named in `Host`.
     pub fn all_permitted(&self, permits: impl Fn(&EndpointKey) -> bool) -> bool {
-        let whole = self.wildcard.is_some() && !self.by_host;
-        permits(&self.endpoint) && (!whole || permits(&self.listener()))
+        let reaches_any_name = self.wildcard.is_some() && !self.by_host;
+        permits(&self.endpoint) && (!reaches_any_name || permits(&self.listener()))
     }
 
-    /// The equivalent check for plugins, which see only one name: whether `host` is consistent with this endpoint.
+    /// Whether `host` is consistent with this endpoint. It is the equivalent of [`ResolvedEndpoint::all_permitted`] for
+    /// policies and plugins, which see only one name.
     pub fn fits_host(&self, host: &str) -> bool {
         match &self.wildcard {
             Some(wildcard) if !self.by_host => !names_another(host, wildcard, &self.endpoint.endpoint),
@@ -101,11 +102,11 @@ fn names_another(host: &str, wildcard: &EndpointId, own: &EndpointId) -> bool {
 /// Whether a name has listeners of either protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Liveness {
-    /// It has none.
+    /// The name has no listener.
     Absent,
-    /// It had one recently, so requests wait for it to reconnect.
+    /// The name had a listener recently, so requests wait for it to reconnect.
     Recent,
-    /// It has one, on any node.
+    /// The name has a listener, on any node.
     Live,
 }
 
@@ -122,7 +123,7 @@ pub trait Endpoints: Sync {
         self.liveness(listener) != Liveness::Absent
     }
 
-    /// Sends a request to an endpoint on behalf of a client's, and buffers up to `max_body` bytes of the response.
+    /// Sends a request to an endpoint on behalf of a client, and buffers up to `max_body` bytes of the response.
     fn send<'a>(
         &'a self,
         _endpoint: &'a EndpointKey,
@@ -133,6 +134,15 @@ pub trait Endpoints: Sync {
     }
 }
 
+/// The part of a host that is left to match against listeners.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HostForm {
+    /// The labels before a configured domain, all of which are the name.
+    Subdomain,
+    /// The whole host with its domain, whose first label is the name.
+    WithDomain,
+}
+
 fn resolve(
     names: &Names,
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
@@ -141,13 +151,12 @@ fn resolve(
 ) -> Result<ResolvedEndpoint, Failure> {
     match requested {
         RequestedName::Exact(id) => Ok(by_name(names, liveness, tenant, id)),
-        RequestedName::Subdomain(name) => by_host(names, liveness, tenant, (name, name), false),
-        RequestedName::Host(host) => {
-            by_host(names, liveness, tenant, (host, host.split('.').next().unwrap_or_default()), true)
-        }
+        RequestedName::Subdomain(name) => by_host(names, liveness, tenant, name, HostForm::Subdomain),
+        RequestedName::Host(host) => by_host(names, liveness, tenant, host, HostForm::WithDomain),
     }
 }
 
+/// Finds the listener for a case-sensitive name.
 fn by_name(
     names: &Names,
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
@@ -166,40 +175,49 @@ fn by_name(
     first_live(liveness, std::iter::once(exact.clone()).chain(wildcards).collect()).unwrap_or(exact)
 }
 
-/// `name` is the part of the host that names the endpoint. `whole` means that the host still includes its domain.
+/// Finds the listener for a host, in any spelling.
 fn by_host(
     names: &Names,
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
     tenant: &Option<TenantId>,
-    (host, name): (&str, &str),
-    whole: bool,
+    host: &str,
+    form: HostForm,
 ) -> Result<ResolvedEndpoint, Failure> {
+    let name = match form {
+        HostForm::Subdomain => host,
+        HostForm::WithDomain => host.split('.').next().unwrap_or_default(),
+    };
     let lower = name.to_ascii_lowercase();
-    let of = |endpoint| {
+    let candidate = |endpoint| {
         let endpoint = EndpointKey { tenant: tenant.clone(), endpoint };
         ResolvedEndpoint { endpoint, wildcard: None, by_host: true }
     };
-    let plain = of(lower.parse().map_err(|_| Failure::InvalidEndpoint)?);
+    let plain = candidate(lower.parse().map_err(|_| Failure::InvalidEndpoint)?);
     let one_label = !lower.contains('.');
     if names.is_empty() && one_label {
         return Ok(plain);
     }
+
     // Prefer the requested spelling, then lowercase, then the first registered spelling in sort order.
     let mut exact = names.case_variants(tenant, &lower);
     exact.push(plain.endpoint.endpoint.clone());
     exact.sort_by_key(|id| (id.as_str() != name, id.as_str() != lower, id.clone()));
-    let mut candidates: Vec<_> = exact.into_iter().map(of).collect();
+    let mut candidates: Vec<_> = exact.into_iter().map(candidate).collect();
     if names.has_wildcards() {
-        candidates.extend(wildcards_for(names, tenant, host, whole));
+        candidates.extend(wildcards_for(names, tenant, host, form));
     }
     if candidates.len() == 1 && one_label {
         return Ok(plain);
     }
-    // A name of several labels is valid only if it has a listener.
-    first_live(liveness, candidates).or(one_label.then_some(plain)).ok_or(Failure::MissingEndpoint)
+    match first_live(liveness, candidates) {
+        Some(found) => Ok(found),
+        None if one_label => Ok(plain),
+        // A name of several labels is valid only if it has a listener.
+        None => Err(Failure::MissingEndpoint),
+    }
 }
 
-/// The first candidate that has a listener, else the first that had one recently.
+/// Returns the first candidate that has a listener, or else the first that had one recently.
 fn first_live(
     liveness: &dyn Fn(&EndpointKey) -> Liveness,
     candidates: Vec<ResolvedEndpoint>,
@@ -209,7 +227,12 @@ fn first_live(
 }
 
 /// The wildcards that match a host, longest first.
-fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bool) -> Vec<ResolvedEndpoint> {
+fn wildcards_for(
+    names: &Names,
+    tenant: &Option<TenantId>,
+    host: &str,
+    form: HostForm,
+) -> Vec<ResolvedEndpoint> {
     let lower = host.to_ascii_lowercase();
     let labels: Vec<&str> = lower.split('.').collect();
     if labels.len() > MAX_LABELS || labels.iter().any(|label| label.is_empty()) {
@@ -222,7 +245,7 @@ fn wildcards_for(names: &Names, tenant: &Option<TenantId>, host: &str, whole: bo
         for start in (1..=labels.len() - length).rev() {
             let end = start + length;
             // The domain is already stripped, so the pattern must extend to the end.
-            if !whole && end != labels.len() {
+            if form == HostForm::Subdomain && end != labels.len() {
                 continue;
             }
             let patterns = names.case_variants(tenant, &format!("*.{}", labels[start..end].join(".")));

@@ -14,19 +14,19 @@ use crate::failure::Failure;
 /// The domains whose subdomains name endpoints, and the tenants that own them.
 #[derive(Debug, Clone, Default)]
 pub struct Domains {
-    /// Owner by lowercase domain. `None` is the default tenant.
+    /// The owner of each lowercase domain, where `None` is the default tenant.
     owners: Arc<HashMap<String, Option<TenantId>>>,
-    /// `proxy.domains` is set, so hosts outside these domains do not name an endpoint.
+    /// Whether `proxy.domains` is set, so that hosts outside these domains do not name an endpoint.
     restricted: bool,
     /// The domains of deleted tenants. Unless one of `owners` covers it, a host under them names no endpoint.
     former: Arc<HashSet<String>>,
-    /// `proxy.port_hosts`.
+    /// Whether a host of the form `PORT--NAME` names a port of the endpoint `NAME` (`proxy.port_hosts`).
     pub(crate) port_hosts: bool,
 }
 
 impl Domains {
-    /// `domains` is `proxy.domains`, with optional leading dots; empty allows all hosts. `tenants` lists each tenant's
-    /// domains.
+    /// Indexes the domains by their owners. `domains` is `proxy.domains`, with optional leading dots, and allows all
+    /// hosts if it is empty. `tenants` lists each tenant's domains.
     pub fn new<'d>(domains: &[String], tenants: impl IntoIterator<Item = (TenantId, &'d [String])>) -> Self {
         let mut owners: HashMap<_, _> = domains.iter().map(|domain| (normal_domain(domain), None)).collect();
         for (tenant, domains) in tenants {
@@ -35,16 +35,21 @@ impl Domains {
         Domains { owners: Arc::new(owners), restricted: !domains.is_empty(), ..Domains::default() }
     }
 
-    /// Keeps the hosts of deleted tenants from selecting an endpoint by their first label. Takes normalized domains.
+    /// Keeps the hosts of deleted tenants from selecting an endpoint by their first label. The domains must be
+    /// normalized.
     #[must_use]
     pub fn with_former<'d>(self, domains: impl Iterator<Item = &'d str>) -> Self {
         Domains { former: Arc::new(domains.map(str::to_owned).collect()), ..self }
     }
 
+    /// Whether the host is a deleted tenant's domain, or under one.
     fn is_former(&self, host: &str) -> bool {
-        !self.former.is_empty()
-            && std::iter::successors(Some(normal_domain(host).as_str()), |host| Some(host.split_once('.')?.1))
-                .any(|domain| self.former.contains(domain))
+        if self.former.is_empty() {
+            return false;
+        }
+        let host = normal_domain(host);
+        let mut suffixes = std::iter::successors(Some(host.as_str()), |host| Some(host.split_once('.')?.1));
+        suffixes.any(|domain| self.former.contains(domain))
     }
 
     /// Reads a host of the form `PORT--NAME` as a port of the endpoint `NAME`.
@@ -63,7 +68,7 @@ impl Domains {
         without_port(authority).is_some_and(|host| self.under(host).is_some())
     }
 
-    /// The domains as a comma-separated list for messages. Empty if all hosts are allowed.
+    /// Returns the domains as a comma-separated list for messages. The list is empty if all hosts are allowed.
     pub(crate) fn display_list(&self) -> String {
         let mut all: Vec<_> = self.owners.keys().map(String::as_str).collect();
         all.sort_unstable();
@@ -96,12 +101,15 @@ impl Domains {
         if host.parse::<IpAddr>().is_ok() {
             return None;
         }
-        let name = match self.under(host.strip_suffix('.').unwrap_or(host)) {
-            Some((name, _)) => return (!name.is_empty()).then_some(RequestedName::Subdomain(name)),
-            None if self.restricted || self.is_former(host) => return None,
-            None => host.split_once('.')?.0,
-        };
-        (!name.is_empty()).then_some(RequestedName::Host(host))
+        match self.under(host.strip_suffix('.').unwrap_or(host)) {
+            Some(("", _)) => None,
+            Some((name, _)) => Some(RequestedName::Subdomain(name)),
+            None if self.restricted || self.is_former(host) => None,
+            None => {
+                let (first_label, _) = host.split_once('.')?;
+                if first_label.is_empty() { None } else { Some(RequestedName::Host(host)) }
+            }
+        }
     }
 }
 
@@ -151,12 +159,12 @@ pub(super) fn split_port(
 /// Parses what follows `TCP_PATH`: `NAME`, or `NAME/HOST:PORT`.
 ///
 /// # Errors
-/// If either part is invalid.
+/// Fails if either part is invalid.
 pub fn parse_tcp_target(text: &str) -> Result<(EndpointId, Option<DestinationAddr>), Failure> {
     let text = text.trim_end_matches('/');
     let Some((name, destination)) = text.split_once('/') else { return Ok((parse_name(text)?, None)) };
     let destination = percent_decode_str(destination).decode_utf8_lossy();
-    // Without a port, it is more likely `TENANT/NAME`.
+    // Text without a port is more likely a mistaken `TENANT/NAME` than a destination.
     let invalid =
         if destination.contains(':') { Failure::InvalidDestination } else { Failure::InvalidEndpoint };
     Ok((parse_name(name)?, Some(destination.parse().map_err(|_| invalid)?)))
@@ -165,7 +173,7 @@ pub fn parse_tcp_target(text: &str) -> Result<(EndpointId, Option<DestinationAdd
 /// Parses a requested endpoint name. Wildcards are only valid for listeners.
 ///
 /// # Errors
-/// If it is invalid.
+/// Fails if the name is invalid or a wildcard.
 pub fn parse_name(text: &str) -> Result<EndpointId, Failure> {
     let id: EndpointId = text.parse().map_err(|_| Failure::InvalidEndpoint)?;
     if id.is_wildcard() { Err(Failure::InvalidEndpoint) } else { Ok(id) }

@@ -1,7 +1,9 @@
-//! From a request head to its tenant and endpoint. Nothing else reads `Host`, the server name or `x-piko-endpoint` for that.
+//! The resolution of a request head to its tenant and endpoint. No other code reads `Host`, the server name or
+//! `x-piko-endpoint` for that purpose.
 //!
-//! [`resolve`] needs only the head. The token is verified next, with the keys of the tenant that it found, and
-//! [`Resolution::bind`] combines the two.
+//! [`resolve`] needs only the head, from which `domains.rs` reads the requested name. The token is verified next, with
+//! the keys of the tenant that was found. [`Resolution::bind`] combines the two, and `destination.rs` finds the
+//! listener for the name.
 
 pub(crate) mod destination;
 pub(crate) mod domains;
@@ -26,24 +28,24 @@ pub trait CustomDomains: Send + Sync {
 /// The parts of a request that select its endpoint.
 #[derive(Clone, Copy)]
 pub struct RequestHead<'h> {
-    /// As sent, with its port.
+    /// The host as the client sent it, with its port.
     pub host: Option<&'h str>,
-    /// The request headers.
+    /// The request headers, in which `x-piko-endpoint` may name the endpoint.
     pub headers: &'h HeaderMap,
-    /// What takes precedence over both.
+    /// The way in which the endpoint is selected, which may override both the host and the headers.
     pub selector: Selector<'h>,
 }
 
 /// How a request selects its endpoint.
 #[derive(Clone, Copy)]
 pub enum Selector<'h> {
-    /// By `x-piko-endpoint`, or else by its host.
+    /// The endpoint is named by `x-piko-endpoint`, or else by the host.
     Http,
-    /// Not at all: it is an HTTP/1.1 request without a host (RFC 9112, section 3.2).
+    /// The request is invalid, because it uses HTTP/1.1 and has no host (RFC 9112, section 3.2).
     MissingHost,
-    /// By the path of a TCP handshake.
+    /// The endpoint is named in the path of a TCP handshake.
     Tcp(&'h EndpointId),
-    /// By a public port or a TLS server name. Such a client cannot send a token.
+    /// The endpoint is that of a public port or a TLS server name. Such a client cannot send a token.
     Public(&'h EndpointKey),
 }
 
@@ -53,7 +55,7 @@ pub struct Resolution<'h> {
     /// The tenant that owns the host.
     pub tenant: Option<TenantId>,
     pub(crate) name: Result<RequestedName<'h>, Failure>,
-    /// The name is that of a custom domain, and so valid only in `tenant`.
+    /// Whether the name is that of a custom domain, and so valid only in `tenant`.
     pub(crate) is_custom_domain: bool,
     /// The port in a host of the form `PORT--NAME`.
     pub port: Option<DestinationAddr>,
@@ -62,9 +64,9 @@ pub struct Resolution<'h> {
 /// The result of `proxy.auth`, which policies may use, replace or skip.
 #[derive(Clone)]
 pub struct Token {
-    /// Anonymous if `status` is an error.
+    /// The client's tenant and claims. The client is anonymous if `status` is an error.
     pub admitted: AdmittedRequest,
-    /// Also `Ok` if the request needs no token.
+    /// The result of verifying the token. It is also `Ok` if the request needs none.
     pub status: Result<(), Denied>,
 }
 
@@ -81,13 +83,19 @@ pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestH
         (Selector::Public(key), _) | (_, Some(key)) => key.tenant.clone(),
         _ => head.host.and_then(|host| domains.tenant(host)).cloned(),
     };
+
     // A custom domain takes precedence over the name in the host, but not over an explicit one.
     let is_by_host = matches!(
         name,
         Ok(RequestedName::Subdomain(_) | RequestedName::Host(_)) | Err(Failure::MissingEndpoint)
     );
     let owner = if is_by_host { owner } else { None };
-    let name = owner.map_or(name, |key| Ok(RequestedName::Exact(key.endpoint.clone())));
+    let name = match owner {
+        Some(key) => Ok(RequestedName::Exact(key.endpoint.clone())),
+        None => name,
+    };
+
+    // A host of the form `PORT--NAME` also names a port behind the listener.
     let (name, port) = match name {
         Ok(name) if domains.port_hosts => match domains::split_port(name) {
             Ok((name, port)) => (Ok(name), port),
@@ -99,13 +107,14 @@ pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestH
 }
 
 impl Resolution<'_> {
-    /// Whether this is an HTTP request for a host that only a TLS server name selects. Over TLS, the client has reused a
-    /// connection for another host (RFC 9113, section 9.1.1).
+    /// Whether this is an HTTP request for a host that only a TLS server name selects. Over TLS, the client has reused
+    /// a connection for another host (RFC 9113, section 9.1.1).
     pub fn is_for_tls_host(&self, custom: &dyn CustomDomains) -> bool {
         self.is_custom_domain && self.head.host.is_some_and(|host| custom.tls_endpoint(host).is_some())
     }
 
-    /// The result of `proxy.auth` for a request that is exempt from it. Its policy still applies.
+    /// Returns the anonymous result of `proxy.auth` if the request is exempt from it. The endpoint's policy still
+    /// applies.
     pub fn exempt(&self) -> Option<AdmittedRequest> {
         matches!(self.head.selector, Selector::Public(_))
             .then(|| AdmittedRequest::anonymous(self.tenant.clone()))
@@ -115,7 +124,7 @@ impl Resolution<'_> {
     /// plugin. `has_policies` is whether any policy could admit a request that `proxy.auth` denies.
     ///
     /// # Errors
-    /// If the name is invalid, or if no policy could admit the request.
+    /// Fails if the name is invalid, or if no policy could admit the request.
     pub fn bind(
         &self,
         admitted: Result<AdmittedRequest, Denied>,
@@ -136,12 +145,12 @@ impl Resolution<'_> {
         if self.is_custom_domain && *tenant != self.tenant {
             return Err(Failure::NotPermitted);
         }
-        match self
-            .name
-            .as_ref()
-            .map_err(|failure| *failure)
-            .and_then(|name| ResolvedEndpoint::find(endpoints, tenant, name))
-        {
+
+        let found = match &self.name {
+            Ok(name) => ResolvedEndpoint::find(endpoints, tenant, name),
+            Err(failure) => Err(*failure),
+        };
+        match found {
             Ok(destination) => Ok((token, Some(destination))),
             Err(Failure::MissingEndpoint) => Ok((token, None)),
             Err(failure) => Err(failure),
@@ -153,13 +162,14 @@ impl Resolution<'_> {
         Some(ResolvedEndpoint::find(endpoints, &self.tenant, self.name.as_ref().ok()?).ok()?.endpoint)
     }
 
-    /// Only a token can select a tenant. Without one, the request would go to an endpoint of the wrong tenant.
+    /// Whether `x-piko-tenant-id` names another tenant than the host's. Only a token can select a tenant, so without
+    /// one the request would go to an endpoint of the wrong tenant.
     fn names_another_tenant(&self) -> bool {
         let named = self.head.headers.get(TENANT_ID);
         named.is_some_and(|named| self.tenant.as_ref().is_none_or(|own| named != own.as_str()))
     }
 
-    /// The rule that selects the endpoint, for `piko explain`.
+    /// Describes the rule that selects the endpoint, for `piko explain`.
     pub(crate) fn describe(&self, domains: &Domains) -> String {
         let host = self.head.host.unwrap_or_default();
         match (&self.name, self.head.selector) {
@@ -199,10 +209,11 @@ impl Token {
         self.status.is_ok() && destination.all_permitted(|endpoint| self.admitted.permits(endpoint))
     }
 
-    /// Refuses a destination in a tenant that the request may not act for. No limit or plugin of that tenant may see it.
+    /// Refuses a destination in a tenant that the request may not act for. No limit or plugin of that tenant may see
+    /// it.
     ///
     /// # Errors
-    /// If the destination is in such a tenant.
+    /// Fails if the destination is in such a tenant.
     pub fn check_tenant(&self, destination: &ResolvedEndpoint) -> Result<(), Failure> {
         let tenant = &destination.endpoint.tenant;
         let is_allowed = match &self.admitted.claims {

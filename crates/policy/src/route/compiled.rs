@@ -9,33 +9,36 @@ use piko_wire::path::{self, Matching};
 
 pub(crate) struct Route {
     pub(crate) rule: Rule,
+    /// Whether a matching request skips authentication.
     pub(crate) public: bool,
     pub(crate) action: Action,
     pub(crate) pattern: RequestPattern,
-    /// It grants something, so only the exact spelling of its path matches.
+    /// Whether the route grants something, in which case only the exact spelling of its path matches.
     pub(crate) opens: bool,
 }
 
+/// What a route does with a request that matches it.
 pub(crate) enum Action {
     /// The endpoint serves the request.
     Serve,
-    Forward {
-        endpoint: Option<String>,
-        strip_prefix: bool,
-    },
+    /// The request is evaluated again, at `endpoint` or else at the same one.
+    Forward { endpoint: Option<String>, strip_prefix: bool },
+    /// The client is redirected to this path or URL.
     Redirect(String),
+    /// The client gets this fixed response.
     Respond(Box<Response<Bytes>>),
 }
 
 impl Route {
-    /// `config` has been validated.
+    /// Compiles the validated route at `index` in the entry for `pattern`.
     pub(crate) fn new(pattern: &str, index: usize, config: &RouteConfig) -> Route {
         let RouteConfig { path, methods, public, endpoint, strip_prefix, redirect, respond } = config;
         let (action, effect) = match (redirect, respond) {
             (Some(target), _) => (Action::Redirect(target.clone()), format!("redirect to {target}")),
-            (_, Some(respond)) => {
-                (Action::Respond(Box::new(fixed(respond))), format!("respond with {}", respond.status))
-            }
+            (_, Some(respond)) => (
+                Action::Respond(Box::new(fixed_response(respond))),
+                format!("respond with {}", respond.status),
+            ),
             _ if endpoint.is_some() || *strip_prefix => {
                 let target = endpoint.as_deref().unwrap_or("the same endpoint");
                 let effect =
@@ -55,10 +58,10 @@ impl Route {
         }
     }
 
-    /// Whether a request that misses this route only by its spelling, and gets `next` instead, escapes a restriction.
+    /// Whether a request escapes a restriction if it misses this route only by its spelling, and gets `next` instead.
     pub(crate) fn is_bypassed_by(&self, next: Option<&Route>) -> bool {
         let own = &self.pattern.segments;
-        // The operator has given that spelling a route of its own.
+        // The other spelling is intended if the operator has given it a route of its own.
         let is_intended = |next: &Route| {
             let spelled = &next.pattern.segments;
             spelled.len() >= own.len() && !path::starts_with(spelled, own, Matching::Exact)
@@ -79,7 +82,7 @@ impl Route {
         (prefix, uri.query().map_or_else(|| rest.to_owned(), |query| format!("{rest}?{query}")))
     }
 
-    /// The route's response to a matching request, unless it lets the request through.
+    /// Returns the route's response to a matching request, or `None` if the route lets the request through.
     pub(crate) fn response(&self, uri: &Uri) -> Option<Response<Bytes>> {
         let target = match &self.action {
             Action::Respond(response) => return Some(Response::clone(response)),
@@ -88,20 +91,21 @@ impl Route {
         };
         let (prefix, rest) = self.strip(uri);
         // The rest starts with a single slash, so the location cannot name another host.
-        let location = match prefix == uri.path() || self.pattern.trailing_slash.is_some() {
-            true => format!("{target}{}", &rest[1..]),
-            false => format!("{}{rest}", target.trim_end_matches('/')),
+        let location = if prefix == uri.path() || self.pattern.is_whole_path() {
+            format!("{target}{}", &rest[1..])
+        } else {
+            format!("{}{rest}", target.trim_end_matches('/'))
         };
         let mut response = Response::new(Bytes::new());
         *response.status_mut() = StatusCode::PERMANENT_REDIRECT;
-        response
-            .headers_mut()
-            .extend(HeaderValue::try_from(location.into_bytes()).map(|value| (header::LOCATION, value)));
+        if let Ok(location) = HeaderValue::try_from(location.into_bytes()) {
+            response.headers_mut().insert(header::LOCATION, location);
+        }
         Some(response)
     }
 }
 
-fn fixed(config: &RespondConfig) -> Response<Bytes> {
+fn fixed_response(config: &RespondConfig) -> Response<Bytes> {
     let mut response = Response::new(Bytes::from(config.body.clone()));
     *response.status_mut() = StatusCode::from_u16(config.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let parse = |(name, value): (&String, &String)| {

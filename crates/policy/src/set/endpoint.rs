@@ -15,15 +15,17 @@ use crate::steps::CLOSED;
 /// The result of one lookup in a [`crate::PolicySet`].
 #[derive(Default)]
 pub struct EndpointPolicy<'s> {
-    /// From least to most specific. Those for other spellings of the name come last.
+    /// The matching entries, from least to most specific. Those for other spellings of the name come last.
     pub(crate) entries: Vec<Matched<'s>>,
+    /// Whether the endpoint belongs to a named tenant, rather than to the default one.
     pub(crate) has_tenant: bool,
 }
 
+/// An entry whose pattern matches an endpoint.
 #[derive(Clone, Copy)]
 pub(crate) struct Matched<'s> {
     pub(crate) entry: &'s Arc<Entry>,
-    /// It spells the name exactly. Otherwise it may restrict, but must grant nothing.
+    /// Whether the pattern spells the name exactly. Otherwise the entry may restrict, but must grant nothing.
     pub(crate) is_exact: bool,
 }
 
@@ -41,17 +43,17 @@ struct RuleSummary {
 }
 
 impl<'s> EndpointPolicy<'s> {
-    /// Overrides `proxy.timeout`.
+    /// Returns the endpoint's override of `proxy.timeout`, if it has one.
     pub fn timeout(&self) -> Option<HumanDuration> {
         self.most_specific(|entry| entry.timeout)
     }
 
-    /// Overrides `proxy.limits.per_endpoint`.
+    /// Returns the endpoint's override of `proxy.limits.per_endpoint`, if it has one.
     pub fn in_flight(&self) -> Option<u32> {
         self.most_specific(|entry| entry.in_flight)
     }
 
-    /// How a client's requests stay with one agent.
+    /// Returns the session affinity that keeps a client's requests with one agent, if there is one.
     pub fn affinity(&self) -> Option<&'s Affinity> {
         self.most_specific(|entry| entry.affinity.as_ref())
     }
@@ -63,12 +65,13 @@ impl<'s> EndpointPolicy<'s> {
             .all(|Matched { entry, .. }| entry.internal.is_none() && entry.step(CLOSED).is_none())
     }
 
-    /// Whether a request has anything to pass.
+    /// Whether any entry has a rule that a request must pass.
     pub fn has_rules(&self) -> bool {
         self.entries.iter().any(|matched| matched.entry.has_rules())
     }
 
-    /// Whether the `cors` that applies names `origin`. A lone `*` names none, since it is for requests without credentials.
+    /// Whether the `cors` that applies names `origin`. A lone `*` names none, since it is for requests without
+    /// credentials.
     pub(crate) fn lists_origin(&self, origin: &str) -> bool {
         let exact = self.entries.iter().rev().filter(|matched| matched.is_exact);
         let cors = exact.flat_map(|matched| matched.entry.steps()).find_map(|step| step.cors());
@@ -86,7 +89,7 @@ impl<'s> EndpointPolicy<'s> {
         self.entries.iter().any(|matched| !matched.entry.route_targets.is_empty())
     }
 
-    /// Whether this `Authorization` value is meant for one of its guards.
+    /// Whether this `Authorization` value is meant for one of the endpoint's guards.
     pub(crate) fn owns(&self, authorization: &HeaderValue) -> bool {
         self.entries.iter().flat_map(|matched| matched.entry.steps()).any(|step| step.owns(authorization))
     }
@@ -107,6 +110,7 @@ impl<'s> EndpointPolicy<'s> {
             .collect()
     }
 
+    /// Returns a setting from the most specific entry that has it and that may set it for this endpoint.
     fn most_specific<T>(&self, setting: impl Fn(&'s Entry) -> Option<T>) -> Option<T> {
         let applies =
             |matched: &&Matched<'s>| matched.is_exact && (matched.entry.covers_tenants || !self.has_tenant);

@@ -5,38 +5,45 @@ use std::sync::Arc;
 use piko_units::{HumanDuration, Invalid, fold_name};
 use piko_wire::{EndpointKey, TenantId};
 
-use crate::config::{
-    Affinity, CompressConfig, CompressSettings, EndpointProtocol, LoginRuleConfig, target_patterns,
-};
+use crate::config::{Affinity, CompressSettings, EndpointProtocol, LoginRuleConfig, target_patterns};
 use crate::rule::Rule;
 use crate::step::{PolicyStep, Source};
 use crate::steps::closed::Closed;
 use crate::steps::{CLOSED, STEPS, Stage};
 
+/// The steps and settings of one pattern in `proxy.endpoints`.
 #[derive(Default)]
 pub(crate) struct Entry {
     pub(crate) pattern: String,
-    /// Patterns for the endpoints that its routes lead to, folded.
+    /// The folded patterns for the endpoints that the entry's routes lead to.
     pub(crate) route_targets: Vec<String>,
     pub(crate) login_rules: Vec<LoginRuleConfig>,
-    /// Its `any_of` names a plugin.
+    /// Whether the entry's `any_of` names a plugin.
     pub(crate) has_plugin: bool,
-    /// By position in [`STEPS`].
+    /// The entry's step for each position in [`STEPS`], where it has one.
     steps: Box<[Option<Box<dyn PolicyStep>>]>,
+    /// The rule that hides the endpoint from clients, if it is `internal`.
     pub(crate) internal: Option<Rule>,
-    /// `Some(None)` overrides a wider entry.
-    pub(crate) compress: Option<Option<CompressSettings>>,
+    /// The `compress` key, or `None` to leave the choice to a wider entry.
+    pub(crate) compress: Option<Compression>,
     pub(crate) timeout: Option<HumanDuration>,
     pub(crate) in_flight: Option<u32>,
     pub(crate) affinity: Option<Affinity>,
-    /// The last three also apply to tenants. Those of a wildcard like `*.s3` stay in the default tenant.
+    /// Whether `timeout`, `in_flight` and `affinity` also apply to the endpoints of named tenants. Those of a wildcard
+    /// name like `*.s3` stay in the default tenant.
     pub(crate) covers_tenants: bool,
     pub(crate) protocol: Option<EndpointProtocol>,
-    /// It has a public port, or selects the endpoint by SNI.
+    /// Whether the entry has a public port, or selects the endpoint by SNI.
     pub(crate) is_for_tcp: bool,
     pub(crate) is_dynamic: bool,
-    /// A route lets anonymous clients through to a service.
+    /// Whether a route lets anonymous clients through to a service.
     pub(crate) has_public_route: bool,
+}
+
+/// An entry's choice about response compression, which overrides that of a wider entry.
+pub(crate) enum Compression {
+    Off,
+    On(CompressSettings),
 }
 
 /// A compiled entry from a dynamic source. Its clones share their rate limits.
@@ -48,7 +55,7 @@ impl DynamicEntry {
         DynamicEntry(Arc::new(Entry { is_dynamic: true, ..entry }))
     }
 
-    /// An entry that denies every request for the endpoints that match. `piko explain` shows the reason.
+    /// Returns an entry that denies every request for the endpoints that match. `piko explain` shows the reason.
     pub fn closed(pattern: &str, reason: &str) -> DynamicEntry {
         DynamicEntry::new(Entry::closed(pattern, reason))
     }
@@ -63,6 +70,10 @@ impl Entry {
         let steps = STEPS.iter().map(compile).collect::<Result<_, _>>()?;
         let Source { pattern, config, .. } = *source;
         let targets = target_patterns(pattern, &config.routes);
+        // Validation has already applied the node's own rule about underscores.
+        let allows_underscores = true;
+        let affinity =
+            config.affinity.as_ref().map(|affinity| affinity.checked("affinity", allows_underscores));
         Ok(Entry {
             pattern: pattern.to_owned(),
             route_targets: targets.map(|target| fold_name(&target).into_owned()).collect(),
@@ -70,14 +81,13 @@ impl Entry {
             has_plugin: config.auth_methods().any(|method| method.plugin.is_some()),
             steps,
             internal: config.internal.then(|| source.rule("internal", "hidden from clients".into())),
-            compress: config.compress.as_ref().map(CompressConfig::settings),
+            compress: config
+                .compress
+                .as_ref()
+                .map(|compress| compress.settings().map_or(Compression::Off, Compression::On)),
             timeout: config.timeout,
             in_flight: config.in_flight,
-            affinity: config
-                .affinity
-                .as_ref()
-                .map(|affinity| affinity.checked("affinity", true))
-                .transpose()?,
+            affinity: affinity.transpose()?,
             covers_tenants: !pattern.parse().is_ok_and(|key: EndpointKey| key.tenant.is_none()),
             protocol: config.protocol,
             is_for_tcp: config.port.is_some() || config.tls.is_some(),
@@ -89,7 +99,7 @@ impl Entry {
         })
     }
 
-    /// An entry that denies every request. `reason` must have no secrets.
+    /// Returns an entry that denies every request. `reason` must have no secrets.
     pub(crate) fn closed(pattern: &str, reason: &str) -> Entry {
         let mut steps: Box<[Option<Box<dyn PolicyStep>>]> = STEPS.iter().map(|_| None).collect();
         steps[CLOSED] = Some(Box::new(Closed(Rule::new(pattern, "closed", reason.to_owned()))));
@@ -104,7 +114,7 @@ impl Entry {
         self.steps.iter().filter_map(Option::as_deref)
     }
 
-    /// Whether a request has anything to pass.
+    /// Whether the entry has a rule that a request must pass.
     pub(crate) fn has_rules(&self) -> bool {
         self.internal.is_some() || self.steps().next().is_some()
     }

@@ -1,8 +1,8 @@
 //! The compiled form of `proxy.endpoints`.
 //!
 //! Start with `policy_set.rs`. A [`PolicySet`] holds one entry (`entry.rs`) for each pattern, and a lookup returns the
-//! entries that match an endpoint (`endpoint.rs`). `protocols.rs` and `protection.rs` draw conclusions from such a lookup
-//! that need no request.
+//! entries that match an endpoint (`endpoint.rs`). `protocols.rs` and `protection.rs` draw conclusions from such a
+//! lookup that need no request.
 
 pub(crate) mod endpoint;
 pub(crate) mod entry;

@@ -19,54 +19,65 @@ use crate::resolve::{CustomDomains, Selector};
 use crate::set::endpoint::{EndpointPolicy, Matched};
 use crate::set::entry::{DynamicEntry, Entry};
 use crate::set::protocols::{self, PluginHooks, Served};
+use crate::step::Trust;
 
 /// The validated settings of the proxy port that admission depends on.
 pub struct Settings<'c> {
-    /// `proxy.endpoints` of the file.
+    /// The entries of `proxy.endpoints` in the file.
     pub endpoints: &'c BTreeMap<String, EndpointConfig>,
     /// The entries from a dynamic source.
     pub dynamic: &'c [DynamicEntry],
-    /// `dynamic.required`.
+    /// The patterns of `dynamic.required`, whose endpoints are closed unless they have an entry.
     pub required: &'c [String],
-    /// If set, the endpoints of any other tenant are closed.
+    /// The tenants that are served. If it is set, the endpoints of any other tenant are closed.
     pub known_tenants: Option<HashSet<TenantId>>,
-    /// `proxy.logins`.
+    /// The logins of `proxy.logins`, by name.
     pub logins: &'c BTreeMap<String, LoginConfig>,
-    /// `proxy.domains`, and those of the tenants.
+    /// The domains of `proxy.domains`, and those of the tenants.
     pub domains: Domains,
     /// The custom domains in `proxy.endpoints`.
     pub hosts: Arc<dyn CustomDomains>,
-    /// `proxy.anonymous_forward`.
+    /// Whether clients may dial TCP endpoints by name where no key could verify a token (`proxy.anonymous_forward`).
     pub anonymous_forward: bool,
     /// The keys of `proxy.auth` and of the tenants.
     pub keys: KeyScope,
 }
 
-/// Immutable: a reload builds a new one.
+/// The compiled policies of one configuration. A set is immutable, so a reload builds a new one.
 pub struct PolicySet {
     /// The entries of the file, which an update of the dynamic ones reuses.
     pub(crate) file_entries: Vec<Arc<Entry>>,
+    /// All entries, of the file and dynamic, by pattern.
     entries: PatternMap<Arc<Entry>>,
     /// The entries whose patterns have uppercase letters, by the folded pattern.
     folded: PatternMap<Vec<Arc<Entry>>>,
-    /// By folded pattern, what closes an endpoint that lacks an entry.
+    /// For each folded pattern of `dynamic.required`, the entry that closes an endpoint without an entry of its own.
     required: PatternMap<Arc<Entry>>,
-    /// The tenants that are served, and what closes the endpoints of the others.
+    /// The tenants that are served, and the entry that closes the endpoints of the others.
     known_tenants: Option<(HashSet<TenantId>, Arc<Entry>)>,
-    /// The endpoints that routes lead to, folded.
+    /// The folded patterns of the endpoints that routes lead to.
     route_targets: PatternMap<()>,
     has_rules: bool,
     pub(crate) anonymous_forward: bool,
     pub(crate) has_logins: bool,
-    /// `None` if `proxy.logins` is empty, and in a set for simulations.
+    /// The logins. It is `None` if `proxy.logins` is empty, and in a set for simulations.
     pub(crate) logins: Option<Logins>,
     /// The domains whose subdomains name endpoints.
     pub domains: Domains,
     /// The tenants whose clients need a token.
     pub keys: KeyScope,
-    /// TLS handshakes must ask for a client certificate.
+    /// Whether TLS handshakes must request a client certificate.
     pub wants_client_certs: bool,
     pub(crate) decisions: IntCounterVec,
+}
+
+/// How the entries for the lowercase form of a name apply to its other spellings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LowercaseEntries {
+    /// They restrict the request, but grant it nothing.
+    Restrict,
+    /// They apply as if they spelled the name exactly.
+    ApplyExactly,
 }
 
 impl PolicySet {
@@ -112,7 +123,7 @@ impl PolicySet {
     /// Applies `proxy.anonymous_forward` to the result of `proxy.auth`.
     ///
     /// # Errors
-    /// If the client is denied, or dials by name where no key could verify its token.
+    /// Fails if the client is denied, or if it dials by name where no key could verify its token.
     pub fn restrict(
         &self,
         selector: Selector<'_>,
@@ -135,7 +146,8 @@ impl PolicySet {
             || self.policy(endpoint).entries.iter().any(has_any_of)
     }
 
-    /// Whether a file of the endpoint's policy still has the CA, or the user with the same password hash.
+    /// Whether the endpoint's policy still trusts a credential: one of its files has the CA, or the user with the same
+    /// password hash.
     ///
     /// The entry that has admitted the request decides, so that a wider entry cannot keep what it has removed. If that
     /// entry has lost its `any_of`, the method may have moved to any other entry of the endpoint, so all must agree.
@@ -144,9 +156,10 @@ impl PolicySet {
         let mut is_trusted_by_all = true;
         for matched in self.policy_of(&credential.destination).entries {
             let entry = matched.entry;
-            let Some(is_trusted) = entry.steps().find_map(|step| step.trusts(&credential.proof)) else {
+            let Some(trust) = entry.steps().find_map(|step| step.trust_in(&credential.proof)) else {
                 continue;
             };
+            let is_trusted = trust == Trust::Kept;
             if entry.pattern == credential.pattern && !entry.is_dynamic {
                 return is_trusted;
             }
@@ -156,7 +169,7 @@ impl PolicySet {
         is_guarded && is_trusted_by_all
     }
 
-    /// `proxy.logins`, unless it is empty or the set is for simulations.
+    /// Returns the logins, unless `proxy.logins` is empty or the set is for simulations.
     pub fn logins(&self) -> Option<&Logins> {
         self.logins.as_ref()
     }
@@ -168,13 +181,18 @@ impl PolicySet {
 
     /// The policy of an endpoint or of a listener.
     pub fn policy(&self, endpoint: &EndpointKey) -> EndpointPolicy<'_> {
-        self.lookup(endpoint, false)
+        self.lookup(endpoint, LowercaseEntries::Restrict)
     }
 
     /// The policy that a request for this destination passes.
     pub(crate) fn policy_of(&self, destination: &ResolvedEndpoint) -> EndpointPolicy<'_> {
         // A wildcard listener's service dispatches on the host, so all spellings are one endpoint.
-        self.lookup(&destination.endpoint, destination.is_under_wildcard())
+        let lowercase = if destination.is_under_wildcard() {
+            LowercaseEntries::ApplyExactly
+        } else {
+            LowercaseEntries::Restrict
+        };
+        self.lookup(&destination.endpoint, lowercase)
     }
 
     /// Whether this `Authorization` value is a password for the destination's policy. This verifies nothing.
@@ -192,41 +210,53 @@ impl PolicySet {
         protocols::served(endpoint, &self.policy(endpoint), hooks, is_target)
     }
 
-    /// A host reaches every spelling of a name, so the entries of all spellings match.
-    fn lookup(&self, endpoint: &EndpointKey, is_lowercase_exact: bool) -> EndpointPolicy<'_> {
+    /// Finds the entries for an endpoint. A host reaches every spelling of a name, so the entries of all spellings
+    /// match.
+    fn lookup(&self, endpoint: &EndpointKey, lowercase_entries: LowercaseEntries) -> EndpointPolicy<'_> {
         let unknown_tenant = self.unknown_tenant(endpoint);
         if self.entries.is_empty() && self.required.is_empty() && unknown_tenant.is_none() {
             return EndpointPolicy::default();
         }
+
         let name = endpoint.to_smolstr();
+        let lowercase = fold_name(&name);
         let exact = self.entries.matching(&name).into_iter();
         let mut entries: Vec<_> = exact.map(|entry| Matched { entry, is_exact: true }).collect();
-        let lowercase = fold_name(&name);
+
+        // The name, the pattern or both may have uppercase letters.
         let by_name = if lowercase == *name { Vec::new() } else { self.entries.matching(&lowercase) };
         let by_pattern = if self.folded.is_empty() { Vec::new() } else { self.folded.matching(&lowercase) };
-        let by_name = by_name.into_iter().map(|entry| Matched { entry, is_exact: is_lowercase_exact });
-        for other in
-            by_name.chain(by_pattern.into_iter().flatten().map(|entry| Matched { entry, is_exact: false }))
-        {
+        let is_exact = lowercase_entries == LowercaseEntries::ApplyExactly;
+        let by_name = by_name.into_iter().map(|entry| Matched { entry, is_exact });
+        let by_pattern = by_pattern.into_iter().flatten().map(|entry| Matched { entry, is_exact: false });
+        for other in by_name.chain(by_pattern) {
             if !entries.iter().any(|known| Arc::ptr_eq(known.entry, other.entry)) {
                 entries.push(other);
             }
         }
-        // The file's patterns are a floor for all endpoints, not the policy of one.
-        let is_own = |matched: &Matched<'_>| {
-            matched.is_exact && (matched.entry.is_dynamic || matched.entry.pattern == name)
-        };
-        let lacks_entry = !self.required.is_empty() && !entries.iter().any(is_own);
-        let required = || lacks_entry.then(|| self.required.matching(&lowercase).pop()).flatten();
-        if let Some(entry) = unknown_tenant.or_else(required) {
+
+        if let Some(entry) = unknown_tenant.or_else(|| self.missing_entry(&entries, &name, &lowercase)) {
             entries.insert(0, Matched { entry, is_exact: true });
         }
         EndpointPolicy { entries, has_tenant: endpoint.tenant.is_some() }
     }
 
-    /// The entry that closes the endpoint if its tenant is unknown.
+    /// Returns the entry that closes the endpoint if `dynamic.required` demands an entry that is not among `found`.
+    fn missing_entry(&self, found: &[Matched<'_>], name: &str, lowercase: &str) -> Option<&Arc<Entry>> {
+        // The file's patterns are a floor for all endpoints, not the policy of one.
+        let is_own = |matched: &Matched<'_>| {
+            matched.is_exact && (matched.entry.is_dynamic || matched.entry.pattern == name)
+        };
+        if self.required.is_empty() || found.iter().any(is_own) {
+            return None;
+        }
+        self.required.matching(lowercase).pop()
+    }
+
+    /// Returns the entry that closes the endpoint if its tenant is unknown.
     fn unknown_tenant(&self, endpoint: &EndpointKey) -> Option<&Arc<Entry>> {
         let (known, closed) = self.known_tenants.as_ref()?;
-        (!known.contains(endpoint.tenant.as_ref()?)).then_some(closed)
+        let tenant = endpoint.tenant.as_ref()?;
+        if known.contains(tenant) { None } else { Some(closed) }
     }
 }

@@ -1,6 +1,6 @@
-//! The protocols that a Go agent is served for. It declares none, and passes on whatever bytes it gets.
+//! The protocols that a Go agent is served for. Such an agent declares none, and passes on whatever bytes it gets.
 //!
-//! A TCP client could send its HTTP service requests that no policy or plugin has seen. So unless
+//! Over TCP, a client could send the agent's HTTP service requests that no policy or plugin has seen. So unless
 //! `proxy.endpoints.NAME.protocol` decides, TCP is served only where nothing depends on seeing requests.
 
 use piko_wire::{EndpointKey, Protocol};
@@ -11,23 +11,24 @@ use crate::set::endpoint::EndpointPolicy;
 /// The hooks of the plugins that match an endpoint.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PluginHooks {
-    /// One has a request or response hook.
+    /// Whether any of the plugins has a request or response hook.
     pub sees_http: bool,
-    /// One has `on-connect`.
+    /// Whether any of the plugins has `on-connect`.
     pub sees_tcp: bool,
 }
 
-/// The decision for one endpoint.
+/// The protocols that one endpoint is served for, and the reason.
 #[derive(Debug, PartialEq)]
 pub struct Served {
-    /// The protocols that its Go agents get.
+    /// The protocols that the endpoint's Go agents get.
     pub protocols: Vec<Protocol>,
-    /// What rules out TCP, if the operator has not chosen.
+    /// The guard that rules out TCP, if the operator has not chosen.
     pub http_guard: Option<&'static str>,
-    /// The operator has set `protocol`.
+    /// Whether the operator has set `protocol`.
     pub is_chosen: bool,
 }
 
+/// Decides on an endpoint's protocols. `is_target` is whether a route leads to the endpoint.
 pub(crate) fn served(
     endpoint: &EndpointKey,
     policy: &EndpointPolicy<'_>,
@@ -44,19 +45,46 @@ pub(crate) fn served(
         };
         return Served { protocols, http_guard: None, is_chosen: true };
     }
-    let http_guard = entries()
-        .find_map(|entry| entry.steps().find_map(|step| step.http_only()))
-        .or(entries().any(|entry| entry.protocol == Some(EndpointProtocol::Http)).then_some("protocol"))
-        .or(hooks.sees_http.then_some("a plugin"))
+
+    let own_guard = own_http_guard(endpoint, policy, hooks);
+    let is_for_tcp = entries().any(|entry| entry.is_for_tcp) || (hooks.sees_tcp && own_guard.is_none());
+    // An internal endpoint and the target of a route rely on the guards of the endpoints in front of them.
+    let http_guard = match own_guard {
+        Some(guard) => Some(guard),
+        None if entries().any(|entry| entry.internal.is_some()) => Some("internal"),
+        None if is_target => Some("a route leads to it"),
+        None => None,
+    };
+
+    let mut protocols = Vec::new();
+    if !is_for_tcp {
+        protocols.push(Protocol::Http);
+    }
+    if http_guard.is_none() {
+        protocols.push(Protocol::Tcp);
+    }
+    Served { protocols, http_guard, is_chosen: false }
+}
+
+/// Names the first of the endpoint's own guards that a TCP client could bypass.
+fn own_http_guard(
+    endpoint: &EndpointKey,
+    policy: &EndpointPolicy<'_>,
+    hooks: PluginHooks,
+) -> Option<&'static str> {
+    let entries = || policy.entries.iter().map(|matched| matched.entry);
+    if let Some(key) = entries().find_map(|entry| entry.steps().find_map(|step| step.http_only())) {
+        Some(key)
+    } else if entries().any(|entry| entry.protocol == Some(EndpointProtocol::Http)) {
+        Some("protocol")
+    } else if hooks.sees_http {
+        Some("a plugin")
+    } else if endpoint.endpoint.is_wildcard() {
         // Any name below a wildcard may have guards of its own.
-        .or(endpoint.endpoint.is_wildcard().then_some("a wildcard name"));
-    let is_for_tcp = entries().any(|entry| entry.is_for_tcp) || hooks.sees_tcp && http_guard.is_none();
-    // These rely on the guards of the endpoints in front of them.
-    let http_guard = http_guard
-        .or(entries().any(|entry| entry.internal.is_some()).then_some("internal"))
-        .or(is_target.then_some("a route leads to it"));
-    let protocols = [(!is_for_tcp).then_some(Protocol::Http), http_guard.is_none().then_some(Protocol::Tcp)];
-    Served { protocols: protocols.into_iter().flatten().collect(), http_guard, is_chosen: false }
+        Some("a wildcard name")
+    } else {
+        None
+    }
 }
 
 impl Served {

@@ -6,14 +6,15 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use piko_wire::TenantId;
 
-/// A tenant may hold this many times what it leaves free, so one alone gets eight ninths of a limit.
+/// The factor by which a tenant's units may exceed those that it leaves free. One tenant alone thus gets eight ninths
+/// of a limit.
 const ALPHA: usize = 8;
 
-/// `None` is the default tenant.
+/// A tenant, where `None` is the default tenant.
 pub type Tenant = Option<TenantId>;
 
-/// Whether a tenant that holds `held` units gets one more, while all hold `used` of `max`. This is the dynamic threshold
-/// of Choudhury and Hahne, by which switches share their buffers among ports. It needs no number of tenants.
+/// Whether a tenant that holds `held` units gets one more, while all hold `used` of `max`. This is the dynamic
+/// threshold of Choudhury and Hahne, by which switches share their buffers among ports. It needs no number of tenants.
 pub fn has_room(held: usize, used: usize, max: usize) -> bool {
     used < max && held <= ALPHA.saturating_mul(max - used - 1)
 }
@@ -26,22 +27,22 @@ pub struct Holdings {
 }
 
 impl Holdings {
-    /// The units of one tenant.
+    /// Returns the units that one tenant holds.
     pub fn of(&self, tenant: &Tenant) -> usize {
         self.by_tenant.get(tenant).copied().unwrap_or_default()
     }
 
-    /// The units of all.
+    /// Returns the units that all tenants hold together.
     pub fn total(&self) -> usize {
         self.total
     }
 
-    /// The tenant that holds most, and how much.
+    /// Returns the tenant that holds the most units, and their number.
     pub fn largest(&self) -> Option<(&Tenant, usize)> {
         self.by_tenant.iter().map(|(tenant, held)| (tenant, *held)).max_by_key(|(_, held)| *held)
     }
 
-    /// Counts more units.
+    /// Adds units to those that a tenant holds.
     pub fn add(&mut self, tenant: &Tenant, units: usize) {
         *self.by_tenant.entry(tenant.clone()).or_default() += units;
         self.total += units;
@@ -66,7 +67,7 @@ impl<'a> FromIterator<&'a Tenant> for Holdings {
     }
 }
 
-/// [`Holdings`] whose units are guards. Clones count together.
+/// Shared [`Holdings`] whose units are released by guards. Clones count together.
 #[derive(Clone, Default)]
 pub struct Shares(Arc<Mutex<Holdings>>);
 
@@ -77,7 +78,7 @@ pub struct Share {
 }
 
 impl Shares {
-    /// The units of one tenant.
+    /// Returns the units that one tenant holds.
     pub fn of(&self, tenant: &Tenant) -> usize {
         self.0.lock().of(tenant)
     }
@@ -91,10 +92,11 @@ impl Shares {
     /// Takes one of `max` units, unless the tenant has used up its share.
     pub fn try_acquire(&self, tenant: &Tenant, max: usize) -> Option<Share> {
         let holdings = &mut *self.0.lock();
-        has_room(holdings.of(tenant), holdings.total, max).then(|| {
-            holdings.add(tenant, 1);
-            Share { all: self.clone(), tenant: tenant.clone() }
-        })
+        if !has_room(holdings.of(tenant), holdings.total, max) {
+            return None;
+        }
+        holdings.add(tenant, 1);
+        Some(Share { all: self.clone(), tenant: tenant.clone() })
     }
 }
 

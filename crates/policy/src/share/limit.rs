@@ -9,7 +9,10 @@ use tokio::sync::oneshot;
 use super::holdings::{Holdings, Tenant, has_room};
 use super::queue::FairQueue;
 
-/// Its methods take the tenant whose share a request counts against. Without one, it is a fair semaphore.
+/// A limit on the requests in flight, with a queue for those that exceed it.
+///
+/// The methods take the tenant whose share a request counts against. `None` counts against no share, unlike
+/// `Some(&None)`, which is the default tenant's. Without shares, the limit is a fair semaphore.
 pub struct ConcurrencyLimit {
     max: usize,
     state: Mutex<State>,
@@ -17,7 +20,8 @@ pub struct ConcurrencyLimit {
 
 struct State {
     usage: Usage,
-    /// None of them has room, so a request that has overtakes only other tenants' excess.
+    /// The queued requests. None of them has room, so a new request that does have room overtakes only other tenants'
+    /// excess.
     waiters: FairQueue<Waiter>,
     last_id: u64,
 }
@@ -34,12 +38,12 @@ struct Waiter {
     grant: oneshot::Sender<()>,
 }
 
-/// The queue had no room for the request, or has evicted it for another tenant's.
+/// The error for a request that found no room in the queue, or that was evicted for another tenant's.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct QueueFull;
 
-/// Released on drop.
+/// The right to keep one request in flight, which is released on drop.
 pub struct Permit {
     limit: Arc<ConcurrencyLimit>,
     tenant: Option<Tenant>,
@@ -55,7 +59,7 @@ struct Waiting<'a> {
 }
 
 impl ConcurrencyLimit {
-    /// `queue` is the maximum number of waiting requests.
+    /// Creates a limit of `max` permits, for which up to `queue` requests may wait.
     pub fn new(max: usize, queue: usize) -> Arc<ConcurrencyLimit> {
         let state = State { usage: Usage::default(), waiters: FairQueue::new(queue), last_id: 0 };
         Arc::new(ConcurrencyLimit { max, state: Mutex::new(state) })
@@ -66,7 +70,7 @@ impl ConcurrencyLimit {
         self.max
     }
 
-    /// The requests that are in flight, and that wait.
+    /// Returns the number of requests in flight, and the number of those that wait.
     pub fn usage(&self) -> (usize, usize) {
         let state = self.state.lock();
         (state.usage.in_flight, state.waiters.len())
@@ -75,13 +79,13 @@ impl ConcurrencyLimit {
     /// Acquires a permit if that needs no waiting.
     pub fn try_acquire(self: Arc<Self>, tenant: Option<&Tenant>) -> Option<Permit> {
         let is_granted = self.state.lock().usage.try_add(tenant, self.max);
-        is_granted.then(|| self.permit(tenant))
+        if is_granted { Some(self.permit(tenant)) } else { None }
     }
 
-    /// Waits for a permit. Cancel safe.
+    /// Waits for a permit. This is cancel safe.
     ///
     /// # Errors
-    /// If the queue is full.
+    /// Fails if the queue is full.
     pub async fn acquire(self: Arc<Self>, tenant: Option<&Tenant>) -> Result<Permit, QueueFull> {
         if let Some(mut waiting) = self.enter(tenant) {
             (&mut waiting.grant).await.map_err(|_| QueueFull)?;
@@ -89,7 +93,7 @@ impl ConcurrencyLimit {
         Ok(self.permit(tenant))
     }
 
-    /// Returns `None` if the request is granted at once.
+    /// Puts the request in the queue, or returns `None` if it is granted a permit at once.
     fn enter<'a>(&'a self, tenant: Option<&'a Tenant>) -> Option<Waiting<'a>> {
         let state = &mut *self.state.lock();
         if state.usage.try_add(tenant, self.max) {
@@ -98,6 +102,7 @@ impl ConcurrencyLimit {
         state.last_id += 1;
         let id = state.last_id;
         let (sender, grant) = oneshot::channel();
+        // An evicted waiter is dropped, which closes its channel and so fails its request.
         state.waiters.push(tenant.unwrap_or(&None), Waiter { id, tenant: tenant.cloned(), grant: sender });
         Some(Waiting { limit: self, id, tenant, grant })
     }
@@ -117,7 +122,7 @@ impl ConcurrencyLimit {
             && let Some(waiter) = waiters.pop_if(|waiter| usage.has_room(waiter.tenant.as_ref(), self.max))
         {
             usage.try_add(waiter.tenant.as_ref(), self.max);
-            // Cannot fail: a waiter leaves the queue before it drops its receiver.
+            // Sending cannot fail, because a waiter leaves the queue before it drops its receiver.
             let _ = waiter.grant.send(());
         }
     }
@@ -153,7 +158,7 @@ impl Drop for Waiting<'_> {
 }
 
 impl Permit {
-    /// Releases it early. Only the first call counts.
+    /// Releases the permit before it is dropped. Only the first call counts.
     pub fn release(&self) {
         if self.is_held.swap(false, Relaxed) {
             self.limit.release(self.tenant.as_ref());

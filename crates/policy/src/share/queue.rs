@@ -6,9 +6,9 @@ use hashbrown::HashMap;
 
 use super::holdings::Tenant;
 
-/// With one tenant, it is a FIFO queue.
+/// A bounded queue that serves tenants in round-robin order. With one tenant, it is a FIFO queue.
 pub struct FairQueue<T> {
-    /// None is empty.
+    /// The items of each tenant. A queue is removed as soon as it is empty.
     queues: HashMap<Tenant, VecDeque<T>>,
     /// The keys of `queues`, in the order of their turns.
     turns: VecDeque<Tenant>,
@@ -17,12 +17,12 @@ pub struct FairQueue<T> {
 }
 
 impl<T> FairQueue<T> {
-    /// An empty queue for up to `capacity` items.
+    /// Creates an empty queue for up to `capacity` items.
     pub fn new(capacity: usize) -> FairQueue<T> {
         FairQueue { queues: HashMap::new(), turns: VecDeque::new(), len: 0, capacity }
     }
 
-    /// The items of all tenants.
+    /// Returns the number of items of all tenants.
     pub fn len(&self) -> usize {
         self.len
     }
@@ -32,7 +32,8 @@ impl<T> FairQueue<T> {
         self.len == 0
     }
 
-    /// Adds an item. A full queue evicts and returns the newest item of the tenant with most, which may be this one.
+    /// Adds an item. A full queue evicts and returns the newest item of the tenant that has the most, which may be the
+    /// item that is being added.
     pub fn push(&mut self, tenant: &Tenant, item: T) -> Option<T> {
         let mut evicted = None;
         if self.len < self.capacity {
@@ -56,7 +57,8 @@ impl<T> FairQueue<T> {
         self.pop_if(|_| true)
     }
 
-    /// Like [`FairQueue::pop`], but skips the tenants whose oldest item is not ready. They keep their turn.
+    /// Takes the oldest item of the next tenant for which that item is ready. The tenants that are skipped keep their
+    /// turn.
     pub(super) fn pop_if(&mut self, is_ready: impl Fn(&T) -> bool) -> Option<T> {
         let turn = self.turns.iter().position(|tenant| self.queues[tenant].front().is_some_and(&is_ready))?;
         let tenant = self.turns.remove(turn)?;
@@ -71,7 +73,7 @@ impl<T> FairQueue<T> {
         item
     }
 
-    /// Takes an item out of its turn.
+    /// Removes the tenant's first item that matches, whatever its position.
     pub(super) fn remove(&mut self, tenant: &Tenant, matches: impl Fn(&T) -> bool) -> Option<T> {
         let queue = self.queues.get_mut(tenant)?;
         let item = queue.remove(queue.iter().position(matches)?);

@@ -23,15 +23,15 @@ use crate::matcher::claims::ClaimRules;
 use crate::request::client_address::Distrust;
 use crate::request::{Assumed, Stop};
 use crate::rule::{Decision, Rule};
-use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
+use crate::step::{Check, Compile, Context, PolicyStep, Source, Trust, Visit};
 
 pub(super) struct AnyOf {
-    /// The pattern of its entry.
+    /// The pattern of the entry that has this step.
     pattern: SmolStr,
-    /// Named in a denial, for which no single method is responsible.
+    /// The rule that a denial is attributed to, since no single method is responsible for it.
     rule: Rule,
     methods: Vec<(Rule, Method)>,
-    /// A dry run neither denies a request nor takes its `Authorization` header from the service.
+    /// Whether denials take effect. A dry run neither denies a request nor takes its `Authorization` from the service.
     enforce: bool,
 }
 
@@ -83,8 +83,9 @@ impl PolicyStep for AnyOf {
         self.enforce && self.methods.iter().any(|(_, method)| method.owns(authorization))
     }
 
-    fn trusts(&self, proof: &Proof) -> Option<bool> {
-        Some(!self.enforce || self.methods.iter().any(|(_, method)| proof.is_trusted_by(method)))
+    fn trust_in(&self, proof: &Proof) -> Option<Trust> {
+        let is_trusted = !self.enforce || self.methods.iter().any(|(_, method)| proof.is_trusted_by(method));
+        Some(if is_trusted { Trust::Kept } else { Trust::Withdrawn })
     }
 
     fn guards(&self) -> Vec<&'static str> {
@@ -107,13 +108,15 @@ impl PolicyStep for AnyOf {
 }
 
 impl AnyOf {
-    /// Takes from the client the headers that only a method may set, also if another one or a public route admits it.
+    /// Removes the client's copies of the headers that only `method` may set. They are removed even if another method
+    /// or a public route admits the request.
     fn reserve_headers(&self, method: &Method, cx: &mut Context<'_>, visit: &Visit) {
         let of_plugin = match (method, &mut cx.plugins) {
             (Method::Plugin(plugin), Some(plugins)) => plugins.reserve_headers(&plugin.name),
             _ => &[],
         };
-        // Of all that `Authorization` can hold, only a bearer value that is not the node's own token can be a plugin's key.
+        // Of all that `Authorization` can hold, only a bearer value that is not the node's own token can be a plugin's
+        // key.
         let may_be_key = || {
             let mut values = cx.request.head.headers.get_all(AUTHORIZATION).iter();
             cx.request.token.claims().is_none() && values.any(is_bearer)
@@ -137,8 +140,10 @@ impl AnyOf {
         }
     }
 
+    /// Tries the methods in order. If none succeeds, denies the request with the most useful of their reasons.
     async fn authenticate(&self, cx: &mut Context<'_>, visit: &mut Visit) -> Result<(), Stop> {
-        // No other method could permit such a request, so no auth service must hear of it.
+        // Only the token can permit a request that has escaped a denial. If it does not, the other methods are skipped,
+        // so that no auth service hears of the request.
         let needs_token = self.enforce && has_escaped_denial(cx) && !cx.request.token.permits(cx.destination);
         let mut denial = Denial::default();
         for (rule, method) in &self.methods {
@@ -155,13 +160,15 @@ impl AnyOf {
                 self.admit(method, identity, cx, visit);
                 return Ok(());
             }
-            // Tell a client with an expired or invalid token so.
-            match (method, cx.request.token.status) {
-                (_, Err(Denied::Missing | Denied::Unsupported)) => {}
-                (Method::Token(_), Err(denied)) => denial.unauthenticated = Some(Failure::Denied(denied)),
-                _ => {}
+            // A client whose token is expired or invalid gets that reason, rather than a generic one.
+            if matches!(method, Method::Token(_))
+                && let Err(denied) = cx.request.token.status
+                && !matches!(denied, Denied::Missing | Denied::Unsupported)
+            {
+                denial.unauthenticated = Some(Failure::Denied(denied));
             }
         }
+
         if needs_token {
             return Err(Failure::NotPermitted.into());
         }
@@ -174,10 +181,12 @@ impl AnyOf {
         cx.violate(&self.rule, self.enforce, denial.into_stop())
     }
 
+    /// Records that `method` has verified the client, along with its header edits and its credential.
     fn admit(&self, method: &Method, mut identity: Identity, cx: &mut Context<'_>, visit: &mut Visit) {
         // A token is valid for some endpoints only, and external code decides on one path and method.
         visit.is_authenticated = !method.is_external() && !matches!(method, Method::Token(_));
-        // The tenant's own key has verified such a token, so it is not replaced.
+        // The tenant's own key has verified this token, so accepting it does not replace that key. The entry therefore
+        // need not name the tenant.
         if self.enforce && visit.is_exact && matches!(method, Method::Token(_)) {
             cx.replaces_token = true;
             cx.has_accepted_token = true;
@@ -200,7 +209,7 @@ impl AnyOf {
     }
 }
 
-/// Returns `None` if the method does not apply, so that no credential could help.
+/// Tries any method but a plugin. Returns `None` if the method does not apply, so that no credential could help.
 async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthResult> {
     let request = cx.request;
     let stripped = &cx.effects.stripped;
@@ -223,7 +232,7 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
         ) if request.client.is_for_foreign_page() => AuthResult::Distrusted(Distrust::ForeignPage),
         (Method::Login { .. }, _) if request.protocol != Protocol::Http => return None,
         (_, Some(assumed)) => assume(method, assumed),
-        // Boxed because their slow paths would inflate the future of every method.
+        // The next three futures are boxed, because their slow paths would inflate the future of every method.
         (Method::Login { name, rules }, None) => {
             Box::pin(login::check(cx.logins?, name, rules, &auth, stripped)).await
         }
@@ -236,6 +245,7 @@ async fn check(method: &Method, cx: &Context<'_>, visit: &Visit) -> Option<AuthR
     })
 }
 
+/// Tries a plugin. Unlike the other methods, it needs the context mutably.
 async fn check_plugin(plugin: &PluginMethod, cx: &mut Context<'_>) -> AuthResult {
     // A plugin may decide by the visitor's address or certificate.
     if cx.request.client.is_for_foreign_page() {
@@ -277,6 +287,7 @@ fn check_token(rules: &ClaimRules, cx: &Context<'_>) -> AuthResult {
     }
 }
 
+/// Decides for a simulated client, whose credential is taken to be valid for the one method that it names.
 fn assume(method: &Method, assumed: Assumed<'_>) -> AuthResult {
     match method {
         _ if assumed.via != Some(method.name()) => AuthResult::Unauthenticated(None),

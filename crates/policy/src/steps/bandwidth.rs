@@ -21,7 +21,7 @@ pub(super) struct BandwidthLimit {
 struct Pacer {
     throttle: Throttle,
     body: Body,
-    /// Set while a part that has been reserved is not yet due.
+    /// The timer of a part that has been reserved, but is not yet due.
     delay: Option<Pin<Box<Sleep>>>,
 }
 
@@ -54,7 +54,9 @@ impl BodyFilter for Pacer {
                 Body::Request | Body::Upgraded => self.throttle.upload(length),
                 Body::Response => self.throttle.download(length),
             };
-            self.delay = (!delay.is_zero()).then(|| Box::pin(sleep(delay)));
+            if !delay.is_zero() {
+                self.delay = Some(Box::pin(sleep(delay)));
+            }
         }
         if let Some(delay) = &mut self.delay {
             ready!(delay.as_mut().poll(cx));

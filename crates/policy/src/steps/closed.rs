@@ -12,7 +12,7 @@ impl PolicyStep for Closed {
     }
 
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
-        Check::Ready(cx.violate(&self.0, true, Failure::PolicyUnavailable))
+        Check::Ready(cx.deny(&self.0, Failure::PolicyUnavailable))
     }
 
     fn guards(&self) -> Vec<&'static str> {

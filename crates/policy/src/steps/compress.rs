@@ -1,4 +1,4 @@
-//! `compress`, for the request: its conditions get back the entity tags that the service knows.
+//! The request side of `compress`: conditional headers get back the entity tags that the service knows.
 
 use http::HeaderMap;
 use piko_units::Invalid;
@@ -10,12 +10,14 @@ pub(super) struct Compress(Rule);
 
 impl Compile for Compress {
     fn compile(source: &mut Source<'_>) -> Result<Option<Compress>, Invalid> {
-        Ok(source.config.compress.as_ref().map(|config| {
-            let names = config
-                .settings()
-                .map(|settings| Vec::from_iter(settings.encodings.iter().map(|coding| coding.name())));
-            Compress(source.rule("compress", names.map_or("off".to_owned(), |names| names.join(", "))))
-        }))
+        let Some(config) = &source.config.compress else { return Ok(None) };
+        let summary = match config.settings() {
+            Some(settings) => {
+                Vec::from_iter(settings.encodings.iter().map(|coding| coding.name())).join(", ")
+            }
+            None => "off".to_owned(),
+        };
+        Ok(Some(Compress(source.rule("compress", summary))))
     }
 }
 

@@ -18,9 +18,9 @@ pub(super) struct Preflight;
 
 impl Compile for SelectCors {
     fn compile(source: &mut Source<'_>) -> Result<Option<SelectCors>, Invalid> {
-        let compile =
-            |cors: &crate::config::CorsConfig| Cors::new(source.rule("cors", cors.origins.join(", ")), cors);
-        Ok(source.config.cors.as_ref().map(|cors| SelectCors(Arc::new(compile(cors)))))
+        let Some(config) = &source.config.cors else { return Ok(None) };
+        let rule = source.rule("cors", config.origins.join(", "));
+        Ok(Some(SelectCors(Arc::new(Cors::new(rule, config)))))
     }
 }
 
@@ -51,11 +51,12 @@ impl PolicyStep for Preflight {
         if method != http::Method::OPTIONS {
             return Check::Ready(Ok(()));
         }
-        let responding = cx.effects.cors.as_ref().and_then(|cors| {
-            let response = cors.preflight(method, &cx.request.headers(cx.edits))?;
-            Some((response, cors.clone()))
-        });
-        let Some((response, cors)) = responding else { return Check::Ready(Ok(())) };
+        let Some(cors) = &cx.effects.cors else { return Check::Ready(Ok(())) };
+        let Some(response) = cors.preflight(method, &cx.request.headers(cx.edits)) else {
+            return Check::Ready(Ok(()));
+        };
+        // Recording needs the context mutably.
+        let cors = cors.clone();
         cx.record(&cors.rule, Decision::Allowed);
         Check::Ready(Err(Stop::Respond(Box::new(response))))
     }

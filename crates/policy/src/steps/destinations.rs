@@ -1,4 +1,4 @@
-//! `access.allow_destinations`.
+//! `access.allow_destinations`: a limit on the addresses that clients may name behind a listener.
 
 use piko_units::Invalid;
 use piko_wire::{DestinationAddr, DestinationList};

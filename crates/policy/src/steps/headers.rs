@@ -70,7 +70,7 @@ impl HeaderEdits {
 
     /// Applies the edits through the methods that keep Pingora's map of original name case in step.
     fn apply_to_response(&self, response: &mut ResponseHeader) {
-        // These fail only on conversion, and both arguments are already parsed.
+        // Inserting and appending fail only on conversion, and both arguments are already parsed.
         for edit in &self.0 {
             match edit {
                 Edit::Remove(name) => {

@@ -8,7 +8,8 @@ pub(super) struct Hide;
 
 impl PolicyStep for Hide {
     fn check<'a>(&'a self, cx: &'a mut Context<'_>, _: &'a mut Visit) -> Check<'a> {
+        let Some(rule) = cx.hidden_by else { return Check::Ready(Ok(())) };
         let failure = if cx.effects.is_permitted { Failure::EndpointUnknown } else { Failure::NotPermitted };
-        Check::Ready(cx.hidden_by.map_or(Ok(()), |rule| cx.violate(rule, true, failure)))
+        Check::Ready(cx.deny(rule, failure))
     }
 }

@@ -1,4 +1,4 @@
-//! `access.deny_ips` and `access.allow_ips`.
+//! `access.deny_ips` and `access.allow_ips`: rules on the client's address, checked in that order.
 
 use piko_units::Invalid;
 
@@ -9,9 +9,14 @@ use crate::rule::Rule;
 use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
 
 pub(super) struct IpLists {
-    /// Each list, and whether the client must be in it.
-    lists: Vec<(Rule, Networks, bool)>,
+    lists: Vec<(Rule, Networks, ListKind)>,
     enforce: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ListKind {
+    Allow,
+    Deny,
 }
 
 impl Compile for IpLists {
@@ -19,12 +24,13 @@ impl Compile for IpLists {
         let Some(access) = &source.config.access else { return Ok(None) };
         let allowed = access.allow_ips.as_deref().unwrap_or_default();
         let mut lists = Vec::new();
-        for (key, list, must_contain) in
-            [("access.deny_ips", &access.deny_ips[..], false), ("access.allow_ips", allowed, true)]
-        {
+        for (key, list, kind) in [
+            ("access.deny_ips", &access.deny_ips[..], ListKind::Deny),
+            ("access.allow_ips", allowed, ListKind::Allow),
+        ] {
             if !list.is_empty() {
                 let networks = Networks::parse(list).map_err(|e| source.invalid(key, e))?;
-                lists.push((source.rule(key, networks.to_string()), networks, must_contain));
+                lists.push((source.rule(key, networks.to_string()), networks, kind));
             }
         }
         Ok((!lists.is_empty()).then_some(IpLists { lists, enforce: access.enforce }))
@@ -37,7 +43,8 @@ impl PolicyStep for IpLists {
     }
 
     fn guards(&self) -> Vec<&'static str> {
-        let restricts = self.lists.iter().any(|(_, ips, must_contain)| *must_contain && !ips.is_universal());
+        let restricts =
+            self.lists.iter().any(|(_, ips, kind)| *kind == ListKind::Allow && !ips.is_universal());
         if self.enforce && restricts { vec!["ips"] } else { Vec::new() }
     }
 
@@ -47,14 +54,13 @@ impl PolicyStep for IpLists {
 }
 
 impl IpLists {
-    /// A client whose address is unknown passes neither list.
+    /// Checks the client against each list. An unknown address passes neither, but a simulation without one skips them.
     fn check_client(&self, cx: &mut Context<'_>) -> Result<(), Stop> {
-        for (rule, networks, must_contain) in &self.lists {
+        for (rule, networks, kind) in &self.lists {
             let client = cx.request.client;
-            let result = if *must_contain {
-                client.check_allow_list(networks)
-            } else {
-                client.check_deny_list(networks)
+            let result = match kind {
+                ListKind::Allow => client.check_allow_list(networks),
+                ListKind::Deny => client.check_deny_list(networks),
             };
             match result {
                 Ok(()) => cx.effects.trace(rule, "allowed"),

@@ -21,10 +21,8 @@ struct SizeLimit {
 
 impl Compile for MaxBody {
     fn compile(source: &mut Source<'_>) -> Result<Option<MaxBody>, Invalid> {
-        Ok(source
-            .config
-            .max_body
-            .map(|max| MaxBody { rule: source.rule("max_body", max.to_string()), max: max.0 }))
+        let Some(max) = source.config.max_body else { return Ok(None) };
+        Ok(Some(MaxBody { rule: source.rule("max_body", max.to_string()), max: max.0 }))
     }
 }
 

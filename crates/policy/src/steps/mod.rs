@@ -1,4 +1,7 @@
 //! The policy steps, in the order in which a request passes them.
+//!
+//! Start with [`STEPS`]. Each file here implements [`PolicyStep`] for one configuration key, and
+//! docs/contributing/add-a-policy.md shows how to add one.
 
 mod any_of;
 mod bandwidth;
@@ -18,34 +21,36 @@ use piko_units::Invalid;
 
 use crate::step::{Compile, PolicyStep, Source};
 
+/// The order of evaluation.
+///
 /// A step runs for all entries that match the endpoint, from least to most specific, before the next one starts. The
-/// first denial ends the request. A route that forwards it starts over at the top.
+/// first denial ends the request. After a route has forwarded the request, it starts over at the top.
 pub(crate) const STEPS: &[Stage] = &[
-    // At `CLOSED`. No key configures it.
+    // This is the position `CLOSED`. No key configures that step, so only `Entry::closed` fills it.
     Stage::PerEntry(|_| Ok(None)),
-    // Decides nothing yet: a browser can read a denial only if it has CORS headers.
+    // The CORS policy is selected before any rule, since a browser can read a denial only if it has CORS headers.
     per_entry::<cors::SelectCors>(),
     // Behind a wildcard listener, the host must not name another endpoint.
     Stage::Once(&token::HostMatches),
-    // `access.deny_ips`, then `access.allow_ips`.
+    // `access.deny_ips` is checked before `access.allow_ips`.
     per_entry::<ip_lists::IpLists>(),
-    // `rate_limit` by address, which shields authentication.
+    // A `rate_limit` by address comes before authentication, which it shields.
     per_entry::<rate_limit::RateLimit<{ rate_limit::BY_ADDRESS }>>(),
-    // The response to a CORS preflight.
+    // A CORS preflight has no credentials, so it gets its response before authentication.
     Stage::Once(&cors::Preflight),
-    // The path check, and whether a route is public.
+    // Matching the routes rejects an ambiguous path, and decides whether the request is public.
     per_entry::<routes::MatchRoutes>(),
-    // `access.any_of`.
+    // `access.any_of` authenticates the client, unless its route is public.
     per_entry::<any_of::AnyOf>(),
-    // `proxy.auth`, unless one of the last two has replaced it.
+    // `proxy.auth` applies unless a public route or `access.any_of` has replaced it.
     Stage::Once(&token::RequireToken),
-    // `access.allow_destinations`, which anonymous clients must not be able to probe.
+    // `access.allow_destinations` follows authentication, so that anonymous clients cannot probe it.
     per_entry::<destinations::AllowDestinations>(),
-    // Any other `rate_limit`, which anonymous clients must not use up.
+    // Any other `rate_limit` follows authentication too, so that anonymous clients cannot use it up.
     per_entry::<rate_limit::RateLimit<{ !rate_limit::BY_ADDRESS }>>(),
-    // The routes' redirects and fixed responses.
+    // The routes send their redirects and fixed responses.
     per_entry::<routes::ApplyRoutes>(),
-    // `internal`, last so that the endpoint looks like an unknown one.
+    // `internal` is the last check, so that the endpoint looks like an unknown one.
     Stage::Once(&internal::Hide),
     // The rest act on bodies and on the heads that are forwarded.
     per_entry::<max_body::MaxBody>(),
@@ -62,9 +67,9 @@ type Compiler = fn(&mut Source<'_>) -> Result<Option<Box<dyn PolicyStep>>, Inval
 
 /// A position in [`STEPS`].
 pub(crate) enum Stage {
-    /// Runs for each matching entry that configures it.
+    /// The step runs for each matching entry that configures it.
     PerEntry(Compiler),
-    /// Runs once at each endpoint.
+    /// The step runs once at each endpoint, whatever the entries.
     Once(&'static dyn PolicyStep),
 }
 

@@ -1,4 +1,4 @@
-//! `rate_limit`.
+//! `rate_limit`: the decision of when to count a request. `limit/rate/` does the counting.
 
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ use crate::request::Stop;
 use crate::rule::Rule;
 use crate::step::{Check, Compile, Context, PolicyStep, Source, Visit};
 
+/// The argument of [`RateLimit`] that selects the limits by address.
 pub(super) const BY_ADDRESS: bool = true;
 
 /// The limits by address, or all others. The two run on either side of authentication.
@@ -60,17 +61,18 @@ impl<const IS_BY_ADDRESS: bool> PolicyStep for RateLimit<IS_BY_ADDRESS> {
         if !IS_BY_ADDRESS && (cx.follows_preflight || !cx.effects.is_permitted) {
             return Check::Ready(Ok(()));
         }
-        let is_new = |endpoint: &&EndpointKey| {
-            !cx.effects.counted.iter().any(|(rule, counted)| *rule == self.rule.name && counted == *endpoint)
-        };
-        match visit.endpoints.last().filter(is_new) {
-            Some(endpoint) if cx.assumed.is_some() => {
-                cx.effects.counted.push((self.rule.name.clone(), endpoint.clone()));
-                cx.effects.trace(&self.rule, "skipped");
-            }
-            Some(endpoint) => return Check::Pending(Box::pin(self.count(cx, endpoint))),
-            None => {}
+        let Some(endpoint) = visit.endpoints.last() else { return Check::Ready(Ok(())) };
+        // A request counts once for each endpoint, however often it is evaluated.
+        if cx.effects.counted.iter().any(|(rule, counted)| *rule == self.rule.name && counted == endpoint) {
+            return Check::Ready(Ok(()));
         }
+        if cx.assumed.is_none() {
+            return Check::Pending(Box::pin(self.count(cx, endpoint)));
+        }
+
+        // A simulation consumes no quota.
+        cx.effects.counted.push((self.rule.name.clone(), endpoint.clone()));
+        cx.effects.trace(&self.rule, "skipped");
         Check::Ready(Ok(()))
     }
 
@@ -90,7 +92,7 @@ impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
             .limiter
             .check(RateSubject { endpoint, generation, client: request.client.ip(), user, plugin, headers })
             .await;
-        // A request that is denied here must be denied in a later attempt too.
+        // A denied request is not marked as counted, because a later attempt must deny it too.
         if matches!(decision, RateDecision::Allowed) || !self.enforce {
             cx.effects.counted.push((self.rule.name.clone(), endpoint.clone()));
         }
@@ -98,7 +100,9 @@ impl<const IS_BY_ADDRESS: bool> RateLimit<IS_BY_ADDRESS> {
             RateDecision::Allowed => Ok(()),
             RateDecision::Limited { retry_after } => {
                 let seconds = HeaderValue::from((retry_after.as_secs_f64().ceil() as u64).max(1));
-                cx.effects.error_headers.extend(self.enforce.then_some((header::RETRY_AFTER, seconds)));
+                if self.enforce {
+                    cx.effects.error_headers.push((header::RETRY_AFTER, seconds));
+                }
                 cx.violate(&self.rule, self.enforce, Failure::RateLimited)
             }
             RateDecision::StoreUnavailable => cx.violate(&self.rule, self.enforce, Failure::StoreUnavailable),

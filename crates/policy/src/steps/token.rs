@@ -7,6 +7,7 @@ use crate::step::{Check, Context, Origin, PolicyStep, Visit};
 /// Rejects a host that names another endpoint under the same wildcard, which the service would dispatch on.
 pub(super) struct HostMatches;
 
+/// Decides whether the endpoint permits the request, by its token unless a policy has replaced that.
 pub(super) struct RequireToken;
 
 impl PolicyStep for HostMatches {
@@ -28,17 +29,20 @@ fn require_token(cx: &mut Context<'_>) -> Result<(), Failure> {
     if !is_open && let Err(denied) = token.status {
         return Err(Failure::Denied(denied));
     }
+
     let needs_token = !is_open || has_escaped_denial(cx);
     let is_permitted = !needs_token || cx.has_accepted_token || token.permits(cx.destination);
     if !is_permitted {
         token.check_tenant(cx.destination)?;
     }
-    // This is not an error yet, since a plugin may reroute to an endpoint that the token permits.
+
+    // A request that is not permitted does not fail yet, since a plugin may reroute it to an endpoint that the token
+    // permits.
     let effects = &mut *cx.effects;
     effects.is_permitted = is_permitted;
     effects.was_not_permitted |= !is_permitted;
     effects.is_admitted_by_token |= needs_token && is_permitted;
-    effects.by_policy = is_permitted && (cx.replaces_token || cx.inherits && effects.by_policy);
+    effects.by_policy = is_permitted && (cx.replaces_token || (cx.inherits && effects.by_policy));
     Ok(())
 }
 

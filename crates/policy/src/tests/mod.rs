@@ -105,8 +105,8 @@ impl Fixture {
         Fixture { set: PolicyLoader::detached().load(settings, None).unwrap(), cluster: Cluster::default() }
     }
 
-    /// Simulates `METHOD ENDPOINT PATH` from 192.0.2.1, with a token if there are `claims`. Returns the endpoint and path
-    /// that it is forwarded with, or the status with its error code or location.
+    /// Simulates `METHOD ENDPOINT PATH` from 192.0.2.1, with a token if there are `claims`. Returns the endpoint and
+    /// path that it is forwarded with, or the status with its error code or location.
     fn decide_as(&self, request: &str, headers: &[(&str, &str)], claims: Option<Value>) -> String {
         let [method, endpoint, path] = request.split(' ').collect::<Vec<_>>()[..] else {
             panic!("{request}")

@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordVerifier as _, Version};
 use base64::Engine as _;
 
-/// The range of `htpasswd -C`. Cost 17 already takes several seconds.
+/// The accepted bcrypt costs, which are those of `htpasswd -C`. Cost 17 already takes several seconds.
 const BCRYPT_COSTS: RangeInclusive<u32> = 4..=17;
-/// Length of the encoded salt, which the encoded digest follows.
+/// The length of the encoded salt, which the encoded digest follows.
 const BCRYPT_SALT_LEN: usize = 22;
-/// Any client can make the node allocate this much for each concurrent hash.
+/// The maximum memory cost of a hash. Any client can make the node allocate this much for each concurrent hash.
 const MAX_ARGON2_MEMORY_KIB: u32 = 256 << 10;
 const MAX_ARGON2_ITERATIONS: u32 = 64;
 
@@ -35,7 +35,7 @@ impl Hash {
         }
     }
 
-    /// Blocks for as long as the hash's cost demands.
+    /// Returns whether the password matches. It blocks for as long as the hash's cost demands.
     pub(super) fn verify(&self, password: &[u8]) -> bool {
         match self {
             Hash::Bcrypt(hash) => bcrypt::verify(password, hash).unwrap_or(false),
@@ -47,16 +47,7 @@ impl Hash {
 
 /// Checks the part after the version: `COST$SALTDIGEST`.
 fn check_bcrypt(text: &str) -> Result<(), String> {
-    let cost = || {
-        let (cost, rest) = text.split_once('$')?;
-        let (salt, digest) = rest.split_at_checked(BCRYPT_SALT_LEN)?;
-        let decoded_len = |part: &str| bcrypt::BASE_64.decode(part).ok().map(|bytes| bytes.len());
-        if decoded_len(salt) != Some(16) || decoded_len(digest) != Some(23) {
-            return None;
-        }
-        cost.parse::<u32>().ok()
-    };
-    match cost() {
+    match bcrypt_cost(text) {
         Some(cost) if BCRYPT_COSTS.contains(&cost) => Ok(()),
         Some(cost) => {
             Err(format!("bcrypt cost {cost} is not from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end()))
@@ -65,24 +56,37 @@ fn check_bcrypt(text: &str) -> Result<(), String> {
     }
 }
 
+/// Returns the cost in `COST$SALTDIGEST`, or `None` if any part is malformed.
+fn bcrypt_cost(text: &str) -> Option<u32> {
+    let (cost, rest) = text.split_once('$')?;
+    let (salt, digest) = rest.split_at_checked(BCRYPT_SALT_LEN)?;
+    let decoded_len = |part: &str| bcrypt::BASE_64.decode(part).ok().map(|bytes| bytes.len());
+    if decoded_len(salt) != Some(16) || decoded_len(digest) != Some(23) {
+        return None;
+    }
+    cost.parse().ok()
+}
+
 fn check_argon2(text: &str) -> Result<(), String> {
-    let params = || {
-        let hash = PasswordHash::new(text).ok()?;
-        Algorithm::try_from(hash.algorithm).ok()?;
-        hash.version.map(Version::try_from).transpose().ok()?;
-        let salt_len = hash.salt?.decode_b64(&mut [0; 64]).ok()?.len();
-        if hash.hash.is_none() || salt_len < argon2::MIN_SALT_LEN {
-            return None;
-        }
-        Params::try_from(&hash).ok()
-    };
-    let params = params().ok_or("the Argon2 hash is malformed")?;
+    let params = argon2_params(text).ok_or("the Argon2 hash is malformed")?;
     if params.m_cost() > MAX_ARGON2_MEMORY_KIB || params.t_cost() > MAX_ARGON2_ITERATIONS {
         return Err(format!(
             "the Argon2 cost exceeds m={MAX_ARGON2_MEMORY_KIB} or t={MAX_ARGON2_ITERATIONS}"
         ));
     }
     Ok(())
+}
+
+/// Returns the parameters of an Argon2 hash, or `None` if any part of the hash is malformed.
+fn argon2_params(text: &str) -> Option<Params> {
+    let hash = PasswordHash::new(text).ok()?;
+    Algorithm::try_from(hash.algorithm).ok()?;
+    hash.version.map(Version::try_from).transpose().ok()?;
+    let salt_len = hash.salt?.decode_b64(&mut [0; 64]).ok()?.len();
+    if hash.hash.is_none() || salt_len < argon2::MIN_SALT_LEN {
+        return None;
+    }
+    Params::try_from(&hash).ok()
 }
 
 /// Parses a file into hashes by user. A file without users is valid, so that the last user can be removed.

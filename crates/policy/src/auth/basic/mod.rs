@@ -1,4 +1,7 @@
 //! HTTP basic authentication (RFC 7617) against an htpasswd file.
+//!
+//! This file reads the request's credentials. `htpasswd.rs` parses the file, and `verifier.rs` checks passwords against
+//! it without blocking the runtime.
 
 mod htpasswd;
 mod verifier;
@@ -27,7 +30,7 @@ pub(crate) struct BasicAuth {
 }
 
 impl BasicAuth {
-    /// The same users under another realm.
+    /// Returns the method for the same users under the realm of `config`.
     pub(crate) fn with_realm_of(&self, config: &BasicAuthConfig) -> Result<BasicAuth, String> {
         Ok(BasicAuth { verifier: self.verifier.clone(), challenge: config.challenge()? })
     }
@@ -40,7 +43,7 @@ impl BasicAuth {
         Ok(BasicAuth { verifier: Arc::new(Verifier::new(users)), challenge: config.challenge()? })
     }
 
-    /// Whether this `Authorization` value has the password of a user in the file.
+    /// Whether this `Authorization` value names a user in the file. The password is not verified.
     pub(crate) fn owns(&self, authorization: &HeaderValue) -> bool {
         credentials(authorization).is_some_and(|(user, _)| self.verifier.knows(&user))
     }

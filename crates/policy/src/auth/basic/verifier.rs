@@ -23,16 +23,17 @@ static PROCESS_PERMITS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*C
 /// A keyed hash of credentials. The key is secret, so comparing digests in variable time reveals nothing.
 type Digest = [u8; 32];
 
-/// Too many attempts are waiting.
+/// The error for an attempt that is refused because too many others are waiting.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Overloaded;
 
 /// The users of one version of a file. Cached results never expire, because a reload creates a new verifier.
 pub(super) struct Verifier {
-    /// Sorted by name.
+    /// The users and their hashes, sorted by name.
     users: Vec<(String, Hash)>,
+    /// The random key of every [`Digest`].
     key: hmac::Key,
-    /// Acquired before the process's permits, so that one file's queue does not delay other files.
+    /// The file's own permits. They are acquired before the process's, so that one file's queue does not delay others.
     permits: Semaphore,
     state: Mutex<State>,
 }
@@ -42,6 +43,7 @@ struct State {
     /// The last accepted credentials, by index of the user. Failures cannot evict them.
     accepted: HashMap<usize, Digest>,
     rejected: HashSet<Digest>,
+    /// The attempts that are running or queued. Requests with the same credentials share one.
     pending: HashMap<Digest, Weak<OnceCell<bool>>>,
 }
 
@@ -64,6 +66,7 @@ impl Verifier {
         }
     }
 
+    /// Returns whether the user exists and has this password.
     pub(super) async fn verify(self: &Arc<Self>, user: &str, password: &[u8]) -> Result<bool, Overloaded> {
         if self.users.is_empty() {
             return Ok(false);
@@ -84,6 +87,7 @@ impl Verifier {
         attempt.get_or_try_init(|| self.hash(user, index, password, digest)).await.copied()
     }
 
+    /// Verifies the password on the blocking pool, and caches the result. `index` is `None` for an unknown user.
     async fn hash(
         self: &Arc<Self>,
         user: &str,
@@ -97,7 +101,7 @@ impl Verifier {
         let password = password.to_vec();
         let decoy = self.decoy(user);
         let task = tokio::task::spawn_blocking(move || {
-            // Held here, because hashing continues if the request is canceled.
+            // The task holds the permit, because hashing continues if the request is canceled.
             let _permit = permit;
             let matches = verifier.users[index.unwrap_or(decoy)].1.verify(&password);
             let accepted = if matches { index } else { None };
@@ -107,8 +111,8 @@ impl Verifier {
         task.await.map_err(|_| Overloaded)
     }
 
-    /// The entry to verify against if the user is unknown, so that timing does not reveal which users exist. It depends
-    /// on the name, since entries may differ in cost.
+    /// Returns the index of the hash to verify against if the user is unknown, so that timing does not reveal which
+    /// users exist. The choice depends on the name, since hashes may differ in cost.
     fn decoy(&self, user: &str) -> usize {
         let [a, b, c, d, ..] = self.digest(user, b"");
         u32::from_le_bytes([a, b, c, d]) as usize % self.users.len()
@@ -116,7 +120,7 @@ impl Verifier {
 
     fn digest(&self, user: &str, password: &[u8]) -> Digest {
         let mut context = hmac::Context::with_key(&self.key);
-        // Unambiguous, because a user name has no colon.
+        // The concatenation is unambiguous, because a user name has no colon.
         context.update(user.as_bytes());
         context.update(b":");
         context.update(password);
@@ -141,6 +145,7 @@ impl State {
         Ok(attempt)
     }
 
+    /// Caches a result. `accepted` is the index of the user, or `None` if the credentials were rejected.
     fn record(&mut self, digest: Digest, accepted: Option<usize>) {
         if let Some(index) = accepted {
             self.accepted.insert(index, digest);

@@ -15,8 +15,8 @@ const USER: [&str; 4] = ["x-auth-request-user", "remote-user", "x-authentik-user
 const EMAIL: [&str; 4] = ["x-auth-request-email", "remote-email", "x-authentik-email", "x-forwarded-email"];
 const GROUPS: [&str; 3] = ["x-auth-request-groups", "remote-groups", "x-forwarded-groups"];
 
-/// Prefixes of client headers that are withheld. Auth services trust the first four to come from the proxy. The others
-/// describe a body, an upgrade or a resource that the auth request does not have.
+/// The prefixes of the client's headers that are withheld. Auth services trust the first four to come from the proxy.
+/// The others describe a body, an upgrade or a resource that the auth request does not have.
 const WITHHELD_PREFIXES: [&str; 7] =
     ["x-forwarded-", "x-original-", "x-auth-request-", "x-piko-", "content-", "sec-websocket-", "if-"];
 const WITHHELD: [&str; 6] = ["host", "forwarded", "x-real-ip", "proxy-authorization", "range", "te"];
@@ -33,6 +33,7 @@ pub(super) fn request(
     piko_login::strip_cookies(&mut fields);
     headers::join_cookies(&mut fields);
     remove_if(&mut fields, |name| is_withheld(name, &settings.copy_headers));
+
     let target = original.uri.path_and_query().map_or("/", |target| target.as_str());
     // The path must belong to the host: the client's own, or the endpoint's if its host is fixed.
     let target = [if settings.host.is_some() { "" } else { stripped }, target].concat();
@@ -52,6 +53,7 @@ pub(super) fn request(
         fields.insert("x-forwarded-for", client.clone());
         fields.insert(headers::REAL_IP, client);
     }
+
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = settings.uri.clone();
     *request.headers_mut() = fields;
@@ -68,7 +70,7 @@ fn is_withheld(name: &HeaderName, copied: &[HeaderName]) -> bool {
         || WITHHELD_PREFIXES.iter().any(|prefix| has_prefix(name, prefix))
 }
 
-/// The identity in a 2xx response.
+/// Reads the identity from a 2xx response. `copied` lists the headers to copy to the request.
 pub(super) fn identity(response: &HeaderMap, copied: &[HeaderName]) -> Identity {
     let text = |names: &[&str]| {
         let value = names.iter().find_map(|name| response.get(*name).filter(|value| !value.is_empty()))?;
@@ -86,11 +88,16 @@ pub(super) fn identity(response: &HeaderMap, copied: &[HeaderName]) -> Identity 
             .collect(),
         plugin: None,
         edits: copies(response, copied),
-        response_headers: select(response, &[SET_COOKIE]),
+        response_headers: response
+            .get_all(SET_COOKIE)
+            .iter()
+            .map(|cookie| (SET_COOKIE, cookie.clone()))
+            .collect(),
     }
 }
 
-/// The edits that replace the request's values of the `copied` headers with those of the response.
+/// Returns the edits that replace the request's values of the `copied` headers with those of the response. None of them
+/// is known to be a credential.
 fn copies(response: &HeaderMap, copied: &[HeaderName]) -> Vec<(Edit, bool)> {
     let mut edits = Vec::new();
     for name in response.keys().filter(|name| copied.contains(name)) {
@@ -100,11 +107,6 @@ fn copies(response: &HeaderMap, copied: &[HeaderName]) -> Vec<(Edit, bool)> {
         }
     }
     edits
-}
-
-fn select(fields: &HeaderMap, names: &[HeaderName]) -> Vec<(HeaderName, HeaderValue)> {
-    let selected = fields.iter().filter(|(name, _)| names.contains(name));
-    selected.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Prepares a 3xx or 4xx response for the client.

@@ -1,4 +1,6 @@
 //! Forward authentication: an external service authorizes each request.
+//!
+//! This file calls the service within its limits. `message.rs` builds the request and reads the response.
 
 mod message;
 
@@ -62,6 +64,7 @@ impl ForwardAuth {
         &self.settings.copy_headers
     }
 
+    /// Lets the auth service decide. `stripped` is the prefix that routes have removed from the path.
     pub(crate) async fn check(
         &self,
         request: &AuthRequest<'_>,
@@ -72,15 +75,13 @@ impl ForwardAuth {
         let Some(request) = message::request(request, stripped, &self.settings) else {
             return AuthResult::Forbidden;
         };
-        // Boxed to keep the future small for requests that use other methods.
-        let response =
-            match tokio::time::timeout(self.timeout, Box::pin(self.send(request, tenant, endpoints))).await {
-                Ok(Ok(response)) => response,
-                Ok(Err(error)) => return self.unavailable(&error),
-                Err(_) => {
-                    return self.unavailable(&format!("no complete response within {:?}", self.timeout));
-                }
-            };
+        // The future is boxed, to keep the caller's small for requests that use other methods.
+        let sending = Box::pin(self.send(request, tenant, endpoints));
+        let response = match tokio::time::timeout(self.timeout, sending).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => return self.unavailable(&error),
+            Err(_) => return self.unavailable(&format!("no complete response within {:?}", self.timeout)),
+        };
         match response.status().as_u16() {
             200..=299 => AuthResult::Allowed(message::identity(response.headers(), self.copied_headers())),
             300..=499 => AuthResult::Respond(Box::new(message::denial(response))),
@@ -95,7 +96,8 @@ impl ForwardAuth {
         endpoints: &dyn Endpoints,
     ) -> Result<Response<Bytes>, String> {
         // The default tenant may be the only one, so it has no share. The queue still takes it in turn.
-        let permit = self.permits.clone().acquire(tenant.is_some().then_some(tenant));
+        let share = if tenant.is_some() { Some(tenant) } else { None };
+        let permit = self.permits.clone().acquire(share);
         let _permit = permit.await.map_err(|_| "too many requests are waiting")?;
         match &self.target {
             Target::Url(client) => client.send(request).await.map_err(|error| error.to_string()),
@@ -105,7 +107,7 @@ impl ForwardAuth {
 
     fn unavailable(&self, error: &str) -> AuthResult {
         if self.log_throttle.should_log() {
-            // Without the query, which may contain a secret.
+            // The log leaves out the query, which may contain a secret.
             let service = match &self.target {
                 Target::Url(_) => self.settings.uri.authority().map(ToString::to_string).unwrap_or_default(),
                 Target::Endpoint(endpoint) => endpoint.to_string(),

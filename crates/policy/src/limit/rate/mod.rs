@@ -1,4 +1,6 @@
 //! Request rate limits, counted in the node's memory or in the shared store.
+//!
+//! This file picks a request's counter and the place to count it. `table.rs` holds the counters in memory.
 
 mod table;
 
@@ -21,7 +23,7 @@ static LOCAL: LazyLock<Local> =
 
 struct Local {
     table: Table,
-    /// Randomly keyed, so that a client cannot aim at another's entry.
+    /// The hasher of the table's keys. It is randomly keyed, so that a client cannot aim at another's entry.
     hasher: RandomState,
     epoch: Instant,
 }
@@ -41,7 +43,7 @@ pub(crate) struct RateLimiter {
 #[derive(Clone, Copy)]
 pub(crate) struct RateSubject<'a> {
     pub(crate) endpoint: &'a EndpointKey,
-    /// Tells a tenant from deleted ones that had its ID.
+    /// The time at which a tenant with this ID was last deleted, which keeps its successor's counters apart.
     pub(crate) generation: Option<u64>,
     pub(crate) client: Option<IpAddr>,
     pub(crate) user: Option<&'a str>,
@@ -87,7 +89,7 @@ impl RateLimiter {
     pub(crate) async fn check(&self, subject: RateSubject<'_>) -> RateDecision {
         let counter = self.counter(subject);
         if let Some(store) = self.store.current() {
-            // Boxed, so that requests without a store do not carry the client's large future.
+            // The future is boxed, so that requests without a store do not carry the store client's large one.
             let decision = Box::pin(self.check_store(&store, subject, &counter)).await;
             if decision != RateDecision::StoreUnavailable || !store.fails_open() {
                 return decision;
@@ -115,7 +117,7 @@ impl RateLimiter {
         }
     }
 
-    /// A key that is the same on all nodes and versions. The digest bounds its length and hides API keys.
+    /// Returns a key that is the same on all nodes and versions. The digest bounds its length and hides API keys.
     fn store_key(&self, subject: RateSubject<'_>, counter: &Counter<'_>) -> String {
         let of_plugin;
         let (kind, value): (&str, &[u8]) = match counter {
@@ -135,6 +137,7 @@ impl RateLimiter {
         format!("rate:{}:{}{generation}", subject.endpoint, hex::encode(&digest[..16]))
     }
 
+    /// Selects the request's counter. A request without the configured identity or header counts by its address.
     fn counter<'a>(&self, subject: RateSubject<'a>) -> Counter<'a> {
         let value = match self.by {
             RateLimitKey::Endpoint => return Counter::Shared,
@@ -156,11 +159,15 @@ impl RateLimiter {
     }
 }
 
-/// A repeated header counts as missing: the service might read another of its values than the node.
+/// Returns a header's value. A repeated header counts as missing, since the service might read another of its values
+/// than the node.
 fn only_value<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a [u8]> {
     let mut values = headers.get_all(name).into_iter();
     let first = values.next()?;
-    values.next().is_none().then_some(first.as_bytes())
+    if values.next().is_some() {
+        return None;
+    }
+    Some(first.as_bytes())
 }
 
 fn nanos(duration: Duration) -> u64 {

@@ -5,10 +5,10 @@
 
 use parking_lot::Mutex;
 
-/// Separately locked, and allocated on first use.
+/// The number of shards. Each is locked separately, and allocated on first use.
 const SHARDS: usize = 256;
 const SETS_PER_SHARD: usize = 128;
-/// Entries per set. The table holds 524,288 entries in 12 MiB.
+/// The number of entries per set. The table holds 524,288 entries in 12 MiB.
 const WAYS: usize = 16;
 
 /// A rate, in nanoseconds.
@@ -35,7 +35,7 @@ struct Entry {
     key: u64,
     /// The theoretical arrival time. Once it has passed, the key has its whole burst and the entry is free.
     arrival: u64,
-    /// In seconds.
+    /// The time of the key's last request, in seconds.
     last_seen: u32,
     activity: Activity,
 }
@@ -58,7 +58,8 @@ impl Table {
         if sets.is_empty() {
             sets.resize(SETS_PER_SHARD, Set::default());
         }
-        // Read under the lock. An earlier time than the previous request's would reject the last of a burst.
+        // The clock is read under the lock. An earlier time than the previous request's would reject the last of a
+        // burst.
         let now = clock();
         let set = &mut sets[index / SHARDS % SETS_PER_SHARD];
         let found = set.iter().position(|entry| entry.key == key);
@@ -70,6 +71,7 @@ impl Table {
             *entry = Entry { key, arrival: now, ..Entry::default() };
         }
         entry.last_seen = (now / 1_000_000_000) as u32;
+
         let arrival = entry.arrival + quota.interval;
         let wait = (arrival - now).saturating_sub(quota.refill_time);
         if wait > 0 {
