@@ -24,9 +24,9 @@ use pingora_ketama::{Bucket, Continuum};
 
 use super::target::agent_key;
 
-/// Maximum number of cached rings. A ring takes about 1.3 KiB per agent, and 10 µs per agent to rebuild.
+/// The maximum number of cached rings. A ring takes about 1.3 KiB per agent, and 10 µs per agent to rebuild.
 const MAX_CACHED_RINGS: usize = 256;
-/// Maximum weight of a node. A higher one would cost more points without improving the distribution.
+/// The maximum weight of a node. A higher one would cost more points without improving the distribution.
 const MAX_WEIGHT: u32 = 64;
 
 /// The hash of the cookie, header or address that identifies a sticky client. Nodes exchange only the hash.
@@ -112,8 +112,10 @@ impl Rings {
         if let Some(ring) = self.cache.read().get(members) {
             return ring.clone();
         }
+
         let buckets: Vec<_> = members.iter().map(|member| member.bucket()).collect();
         let ring = Arc::new(Continuum::new(&buckets));
+
         let mut cache = self.cache.write();
         if cache.len() >= MAX_CACHED_RINGS {
             // Clear everything: LRU tracking would cost every request, and rings are cheap to rebuild.
@@ -149,7 +151,7 @@ mod tests {
     }
 
     proptest! {
-        // Seeded: these properties do not hold for the rare members whose points collide.
+        // The seed is fixed, because these properties do not hold for the rare members whose points collide.
         #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]

@@ -83,6 +83,7 @@ impl Router {
     ) -> (Failure, Option<Duration>) {
         let excluded = &attempts.excluded;
         let claim = attempts.claim();
+
         if self.has_full_tunnel(route, claim, excluded) {
             return (Failure::TunnelOverloaded, None);
         }

@@ -80,7 +80,7 @@ impl Router {
         active: u8,
     ) -> Option<InFlight> {
         let (_, upstream) = best_tunnel(local, criteria, chosen, active)?;
-        Some(InFlight::local(&self.registry, upstream.clone(), None))
+        Some(InFlight::local(&self.registry, upstream.clone()))
     }
 
     /// Returns whether the choice could lead to an agent that this node knows of, even if no path to it works.
@@ -207,7 +207,7 @@ impl Router {
 
         self.recent.touch(route);
         Some(match best {
-            AgentPath::Local(upstream) => InFlight::local(&self.registry, upstream.clone(), None),
+            AgentPath::Local(upstream) => InFlight::local(&self.registry, upstream.clone()),
             AgentPath::Remote(peer, path) => {
                 InFlight::remote(path.target, peer.load.clone(), path.through).charged_to(tenant)
             }

@@ -78,12 +78,21 @@ impl InFlight {
         in_flight
     }
 
-    /// Counts a request to a local agent. `probe` is the probe timeout, if the request is a half-open probe.
-    pub(super) fn local(
+    /// Counts an ordinary request to a local agent.
+    pub(super) fn local(registry: &Arc<Registry>, upstream: Arc<Upstream>) -> InFlight {
+        InFlight::enter_local(registry, upstream, None)
+    }
+
+    /// Counts a request that probes a half-open local agent, with this probe timeout.
+    pub(super) fn local_probe(
         registry: &Arc<Registry>,
         upstream: Arc<Upstream>,
-        probe: Option<Duration>,
+        timeout: Duration,
     ) -> InFlight {
+        InFlight::enter_local(registry, upstream, Some(timeout))
+    }
+
+    fn enter_local(registry: &Arc<Registry>, upstream: Arc<Upstream>, probe: Option<Duration>) -> InFlight {
         let target = upstream.target.clone();
         let load = upstream.load.clone();
         let successes_at_send = upstream.successes.load(Relaxed);

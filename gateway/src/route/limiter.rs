@@ -124,7 +124,7 @@ impl Limiter {
         Some(Permit([at_listener, at_node]))
     }
 
-    /// Returns the utilization of the limits that apply to a listener. Creates no state for an unknown name.
+    /// Returns the utilization of the limits that apply to a listener. It creates no state for an unknown name.
     pub(crate) fn usage(&self, listener: &EndpointKey, own: Option<u32>) -> Vec<Usage> {
         let max = own.unwrap_or(self.per_endpoint) as usize;
         let known = self.listeners.read().get(listener).map(|limit| Usage::of(limit, "endpoint"));

@@ -215,12 +215,14 @@ impl Router {
     /// Returns the time since the last listener of the endpoint, or of a wildcard that covers it, disconnected. Returns
     /// `None` if this node has seen none.
     fn gone_for(&self, endpoint: &EndpointKey) -> Option<Duration> {
-        let has_wildcards = self.table.names().has_wildcards();
-        let wildcards = has_wildcards.then(|| endpoint.endpoint.wildcards()).into_iter().flatten();
-        let wildcards = wildcards.filter_map(|pattern| pattern.parse().ok());
+        let exact = self.table.gone_for(endpoint);
+        if !self.table.names().has_wildcards() {
+            return exact;
+        }
+
+        let wildcards = endpoint.endpoint.wildcards().filter_map(|pattern| pattern.parse().ok());
         let wildcards = wildcards.map(|id| EndpointKey { tenant: endpoint.tenant.clone(), endpoint: id });
-        let all = std::iter::once(endpoint.clone()).chain(wildcards);
-        all.filter_map(|endpoint| self.table.gone_for(&endpoint)).min()
+        wildcards.filter_map(|wildcard| self.table.gone_for(&wildcard)).chain(exact).min()
     }
 
     /// Returns whether a listener of exactly this name has been lost.

@@ -93,7 +93,7 @@ impl Router {
             if !criteria.is_available(&only.target) {
                 return None;
             }
-            return Some(InFlight::local(&self.registry, only.clone(), None));
+            return Some(InFlight::local(&self.registry, only.clone()));
         }
 
         let remote = remote.as_deref().unwrap_or_default();
@@ -281,14 +281,14 @@ impl Router {
 
     fn probe(&self, upstream: &Arc<Upstream>) -> Option<InFlight> {
         let timeout = self.registry.begin_probe(upstream)?;
-        Some(InFlight::local(&self.registry, upstream.clone(), Some(timeout)))
+        Some(InFlight::local_probe(&self.registry, upstream.clone(), timeout))
     }
 
     /// Counts the request as in flight at the chosen candidate.
     fn enter(&self, chosen: Candidate<'_>) -> InFlight {
         match chosen.location {
             Location::Local(upstream) | Location::HalfOpen(upstream) => {
-                InFlight::local(&self.registry, upstream, None)
+                InFlight::local(&self.registry, upstream)
             }
             Location::Remote(_) => InFlight::remote(chosen.target, chosen.load, chosen.through),
         }

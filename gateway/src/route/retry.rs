@@ -103,7 +103,7 @@ mod tests {
 
     #[test]
     fn retries_only_when_safe() {
-        //                              idempotent  other
+        // The columns say whether an idempotent request and any other request may be retried.
         let table = [
             (FailurePoint::NothingSent, true, true),
             (FailurePoint::Refused, true, true),

@@ -12,7 +12,7 @@ use crate::names::ClaimedName;
 impl Router {
     /// Selects an upstream for the route and counts the request as in flight there.
     ///
-    /// Waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
+    /// It waits up to the grace period if the endpoint had an upstream recently, so that a reconnecting agent loses no
     /// requests, or if this node has only just started.
     pub(crate) async fn select(&self, route: &RouteId, criteria: Criteria<'_>) -> Option<InFlight> {
         if let Some(chosen) = criteria.chosen() {
