@@ -34,9 +34,9 @@ pub(super) struct Lanes {
 /// What a new lane is for.
 #[derive(Clone, Copy)]
 enum Purpose {
-    /// The requests of the worker with this index.
+    /// The lane carries the requests of the worker with this index.
     Worker(usize),
-    /// Large transfers.
+    /// The lane carries large transfers.
     Bulk,
 }
 

@@ -53,25 +53,7 @@ pub(super) async fn pump(
     let connect = parts.method == Method::CONNECT;
     let is_flow =
         connect && parts.headers.get(headers::UPGRADE).is_some_and(|framing| framing == headers::UDP_FRAMING);
-    // A node of an earlier release would take reports of progress for an endless series of informational responses.
-    let reports_progress = body.is_some()
-        && windows.can_move()
-        && !wants_byte_stream(&parts)
-        && !fits_retry_buffer(&parts.headers);
-    // An upload must outlast an outage of the tunnel. If it stalls otherwise, the other node times it out.
-    if let Some(body) = body.as_ref()
-        && (wants_byte_stream(&parts) || reports_progress)
-    {
-        body.extend_timeout();
-    }
-
-    let length = piko_wire::framing::content_length(&parts.headers).ok().flatten().unwrap_or_default();
-    let sent = attempt.transport.send_request(sender, Request::from_parts(parts, ()), body.is_none());
-    let (response, mut upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
-    let transfer = if reports_progress { upload.transfer() } else { None };
-    if let Some(transfer) = &transfer {
-        transfer.set_length(length);
-    }
+    let Opened { response, upload, transfer } = open(parts, body.as_ref(), windows, sender, attempt)?;
 
     let responded = Notify::new();
     let up = async {
@@ -111,6 +93,44 @@ pub(super) async fn pump(
     }
 }
 
+/// A stream to the next hop whose request head has been sent.
+struct Opened {
+    response: PendingResponse,
+    upload: Sender,
+    /// The upload's progress, if it is to be reported to the sending node.
+    transfer: Option<Arc<Transfer>>,
+}
+
+/// Sends the request head, and prepares for the upload of `body`. Fails with the code that refuses the stream.
+fn open(
+    parts: request::Parts,
+    body: Option<&Receiver>,
+    windows: &Arc<Windows>,
+    sender: RequestSender,
+    attempt: &RelayAttempt<'_>,
+) -> Result<Opened, Reason> {
+    // A node of an earlier release would take reports of progress for an endless series of informational responses.
+    let reports_progress = body.is_some()
+        && windows.can_move()
+        && !wants_byte_stream(&parts)
+        && !fits_retry_buffer(&parts.headers);
+    // An upload must outlast an outage of the tunnel. If it stalls otherwise, the other node times it out.
+    if let Some(body) = body
+        && (wants_byte_stream(&parts) || reports_progress)
+    {
+        body.extend_timeout();
+    }
+
+    let length = piko_wire::framing::content_length(&parts.headers).ok().flatten().unwrap_or_default();
+    let sent = attempt.transport.send_request(sender, Request::from_parts(parts, ()), body.is_none());
+    let (response, mut upload) = sent.map_err(|_| Reason::REFUSED_STREAM)?;
+    let transfer = if reports_progress { upload.transfer() } else { None };
+    if let Some(transfer) = &transfer {
+        transfer.set_length(length);
+    }
+    Ok(Opened { response, upload, transfer })
+}
+
 /// Copies the request body. It also succeeds if the agent stops reading, since the response then decides the outcome.
 async fn send_up(body: Receiver, upload: Sender, attempt: &RelayAttempt<'_>) -> Result<(), Reason> {
     let stalled = body.stalled();
@@ -138,33 +158,7 @@ async fn send_down(
     attempt: &RelayAttempt<'_>,
     responded: &Notify,
 ) -> Result<Remainder, Stop> {
-    let mut informational = 0;
-    let response = loop {
-        let head = tokio::select! {
-            head = attempt.next_head(&mut pending) => head?,
-            // The client disconnected before the response, or the other node timed out.
-            reset = until_reset(respond, upload.as_deref()) => {
-                if reset.is_ok_and(|reason| reason == timeout_reason()) {
-                    attempt.upstream.record(Outcome::Bad(Fault::Timeout));
-                }
-                return Err(Reason::CANCEL.into());
-            }
-        };
-        let head = match head {
-            ResponseHead::Informational(head) => head,
-            ResponseHead::Final(response) => break response,
-        };
-        // The last node of a detour reports the upload's progress, which does not count toward the limit.
-        let is_progress = upload.is_some() && attempt.upstream.target().kind().reports_progress(&head);
-        if !is_progress {
-            // A service's 100 is dropped, and so are informational responses over the limit.
-            if head.status() == StatusCode::CONTINUE || informational == MAX_INFORMATIONAL {
-                continue;
-            }
-            informational += 1;
-        }
-        respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
-    };
+    let response = final_head(&mut pending, upload.as_deref(), respond, attempt).await?;
     // After the head, a silent service is no reason to suspect the tunnel.
     drop(pending);
     responded.notify_one();
@@ -202,6 +196,43 @@ async fn send_down(
             Err(SendBodyError::Stream(_)) => Err(Reason::CANCEL.into()),
         },
         () = stalled.wait() => Err(ReceiveError::Stalled.reset_reason().into()),
+    }
+}
+
+/// Waits for the final response head, and forwards the informational ones before it.
+async fn final_head(
+    pending: &mut PendingResponse,
+    upload: Option<&Transfer>,
+    respond: &mut SendResponse<Bytes>,
+    attempt: &RelayAttempt<'_>,
+) -> Result<Response<Receiver>, Stop> {
+    let mut informational = 0;
+    loop {
+        let head = tokio::select! {
+            head = attempt.next_head(pending) => head?,
+            // The client disconnected before the response, or the other node timed out.
+            reset = until_reset(respond, upload) => {
+                if reset.is_ok_and(|reason| reason == timeout_reason()) {
+                    attempt.upstream.record(Outcome::Bad(Fault::Timeout));
+                }
+                return Err(Reason::CANCEL.into());
+            }
+        };
+        let head = match head {
+            ResponseHead::Informational(head) => head,
+            ResponseHead::Final(response) => return Ok(response),
+        };
+
+        // The last node of a detour reports the upload's progress, which does not count toward the limit.
+        let is_progress = upload.is_some() && attempt.upstream.target().kind().reports_progress(&head);
+        if !is_progress {
+            // A service's 100 is dropped, and so are informational responses over the limit.
+            if head.status() == StatusCode::CONTINUE || informational == MAX_INFORMATIONAL {
+                continue;
+            }
+            informational += 1;
+        }
+        respond.send_informational(head).map_err(|_| Reason::INTERNAL_ERROR)?;
     }
 }
 

@@ -96,10 +96,7 @@ pub(super) async fn relay(incoming: Incoming, router: &Router, last_hop: &LastHo
     let affinity = take_all(&mut head.headers, headers::AFFINITY);
     let key = affinity_key(&affinity, &head.headers);
     let bodiless = body.is_end_stream() || wants_byte_stream(&head);
-    let may_pass_on = !bodiless
-        && destination.is_none()
-        && !fits_retry_buffer(&head.headers)
-        && head.headers.get(headers::FINAL_ATTEMPT).is_none_or(|value| value != PASSED_ON);
+    let may_pass_on = !bodiless && destination.is_none() && may_pass_on(&head.headers);
     let mut relay = Relay {
         router,
         last_hop,
@@ -206,6 +203,7 @@ impl Dispatch for Relay<'_> {
         {
             attempt.probe_timeout = Some(limit);
         }
+        // The steps below adapt the head to this listener, so a retry needs the original.
         let copy = if attempt.can_retry_locally() { Some(head.clone()) } else { None };
 
         if let Some(guard) = attempt.upstream.policy() {
@@ -219,6 +217,7 @@ impl Dispatch for Relay<'_> {
         AsSent::remove(&mut head.headers);
         let guard = attempt.upstream.policy().map(|guard| &**guard);
         if let Err(failure) = ListenerGuard::address_stream(guard, destination, &mut head.headers) {
+            // This listener has no destinations, but another agent's may.
             if copy.is_some() {
                 self.head = copy;
                 return Err(Failed {
@@ -306,6 +305,12 @@ fn route_of(router: &Router, endpoint: &EndpointKey, head: &request::Parts) -> R
 fn affinity_key(affinity: &[HeaderValue], headers: &HeaderMap) -> Option<Key> {
     let key = affinity.first().and_then(Key::read);
     key.or_else(|| headers.get(headers::CLIENT).map(|name| Key::of(name.as_bytes())))
+}
+
+/// Returns whether a request with a body may be passed on to a third node. The sender can retry a small body itself.
+fn may_pass_on(headers: &HeaderMap) -> bool {
+    let was_passed_on = headers.get(headers::FINAL_ATTEMPT).is_some_and(|value| value == PASSED_ON);
+    !fits_retry_buffer(headers) && !was_passed_on
 }
 
 /// Returns whether the sending node could retry the request after the loss of a tunnel.
