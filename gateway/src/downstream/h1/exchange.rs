@@ -306,8 +306,8 @@ impl ClientExchange for Http1 {
         }))
     }
 
-    /// Closing is enough to reveal truncation of a chunked or fixed-length body. A close-delimited body needs a TCP
-    /// reset, without TLS `close_notify` (RFC 8446, section 6.1).
+    /// Makes the truncation visible. Closing is enough for a chunked or fixed-length body, but a close-delimited body
+    /// needs a TCP reset, without TLS `close_notify` (RFC 8446, section 6.1).
     fn abort(&self, _: Reason) {
         let state = &mut *self.state.lock();
         state.keep_alive = false;

@@ -131,10 +131,9 @@ impl ResponseWriter {
         }
 
         head.remove_header(&header::CONNECTION);
-        self.encode_head(
-            head,
-            if keep_alive { b"Connection: keep-alive\r\n" } else { b"Connection: close\r\n" },
-        );
+        let connection: &[u8] =
+            if keep_alive { b"Connection: keep-alive\r\n" } else { b"Connection: close\r\n" };
+        self.encode_head(head, connection);
         self.begun = true;
         self.ended = end;
         match self.framing {

@@ -170,7 +170,7 @@ impl ClientExchange for Http2 {
         Ok(())
     }
 
-    /// Each chunk is its own frame, and the connection batches the writes.
+    /// Never batches chunks: each is its own frame, and the connection batches the writes.
     fn has_room(&self) -> bool {
         false
     }
