@@ -89,7 +89,7 @@ pub(super) enum Coding {
     Chunked,
     /// The `identity` coding of RFC 2616, which some services still send.
     Identity,
-    /// Any other coding, or several. The agent would have to decode them.
+    /// The response has another coding or several, which the agent would have to decode.
     Unsupported,
 }
 

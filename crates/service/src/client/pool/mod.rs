@@ -5,8 +5,8 @@
 //! | An idle connection closed before the request was written | on the next connection, for any method |
 //! | An idle connection closed before the first response byte | on a new connection, if the request is retryable |
 //! | An HTTP/2 service refused the stream | on another connection, for any method, if the body can be replayed |
-//! | An HTTP/2 service requires HTTP/1.1 | over HTTP/1.1, which all later requests use too, if the body can be replayed |
-//! | A replica closed a new connection before the first response byte | on the next replica, if the request is retryable |
+//! | An HTTP/2 service requires HTTP/1.1 | over HTTP/1.1, if the body can be replayed; later requests use it too |
+//! | A replica closed a new connection before responding | on the next replica, if the request is retryable |
 //! | A new connection failed, or the response has started | none: the client gets an error |
 //!
 //! A request with connection-based authentication, and all later requests on its client's connection, use a pinned
