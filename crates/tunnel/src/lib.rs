@@ -20,6 +20,7 @@
 
 pub mod agent_info;
 pub mod boxed;
+mod byte_counters;
 mod compat;
 mod config;
 pub mod control;
@@ -38,9 +39,10 @@ mod settings;
 pub mod shutdown;
 pub mod stream;
 
+pub use byte_counters::ByteCounters;
 #[allow(deprecated, reason = "the deprecation is addressed to users of this crate")]
 pub use compat::{EndpointId, endpoint};
 pub use config::TunnelConfig;
 pub use error::SessionError;
 pub use flow::windows::Windows;
-pub use settings::{ByteCounters, Settings};
+pub use settings::Settings;

@@ -25,9 +25,10 @@ use super::frame_size::FrameSize;
 use super::lane_demand::Ends;
 use super::payloads::Payloads;
 use super::recv_buffer::RecvBuffer;
+use crate::byte_counters::ByteCounters;
 use crate::limits::{ACTIVE_WITHIN, BYTE_STREAM_TIMEOUT_FACTOR, MIN_STREAM_WINDOW, STALLED_AFTER};
 use crate::liveness::line::Line;
-use crate::settings::{ByteCounters, Settings};
+use crate::settings::Settings;
 
 /// The state that a connection's driver shares with its streams. Above all, it tracks the unread data of every
 /// [`crate::stream::receive::Receiver`].
