@@ -16,7 +16,8 @@ of_compiler() { rustc --version; }
 
 # Of the request path only, so that most changes leave the profile current.
 of_sources() {
-  local sources=(gateway/src/{downstream,ingress,peer,proxy,route} agent/src/{serve,tunnel} crates/{net,policy,service,tunnel}/src)
+  local sources=(gateway/src/{downstream,ingress,peer,proxy,route} agent/src/{serve,service,tunnel})
+  sources+=(crates/{net,policy,service,tunnel}/src)
   echo "sources $(find Cargo.lock "${sources[@]}" -type f | LC_ALL=C sort | xargs cat | cksum)"
 }
 
