@@ -20,7 +20,7 @@ fn main() {
     }
 }
 
-/// aws-lc-sys takes each of these for true.
+/// Whether aws-lc-sys reads this value of an environment variable as true.
 fn is_true(value: &str) -> bool {
     ["1", "true", "yes", "y", "on"].contains(&value.to_lowercase().as_str())
 }

@@ -58,12 +58,15 @@ pub async fn race<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'sta
             Ok(Some(Ok(Err(error)))) if last_error.kind() != ErrorKind::ConnectionRefused => {
                 last_error = error;
             }
+            // The attempt failed or its delay has passed, so the next address gets its turn.
             Ok(Some(_)) | Err(_) => {}
+            // No address and no attempt is left.
             Ok(None) => return Err(last_error),
         }
     }
 }
 
+/// Creates a socket for the address's family, and records it so that a forked child can close its copy.
 fn socket_for(addr: SocketAddr) -> Result<TcpSocket> {
     #[cfg(unix)]
     let mut sockets = crate::fork::Sockets::lock();
@@ -96,8 +99,8 @@ mod tests {
         socket.listen(0).unwrap();
         let addr = socket.local_addr().unwrap().as_socket().unwrap();
         let mut queue = Vec::new();
-        while let Ok(waits) = timeout(ATTEMPT_DELAY, TcpStream::connect(addr)).await {
-            queue.push(waits.unwrap());
+        while let Ok(queued) = timeout(ATTEMPT_DELAY, TcpStream::connect(addr)).await {
+            queue.push(queued.unwrap());
         }
         (addr, socket, queue)
     }

@@ -5,7 +5,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Upper bound on the file descriptors to plan for, whatever the system allows.
 const MAX_FDS: usize = 1 << 20;
-/// Reserved for uses other than accepted connections: runtimes, files, gossip and dials to other nodes.
+/// File descriptors reserved for uses other than accepted connections: runtimes, files, gossip and dials to other
+/// nodes.
 const RESERVED: usize = 128;
 /// A limit below this is easily exhausted by a flood and triggers a warning.
 const LOW: usize = 4096;
@@ -13,13 +14,13 @@ const LOW: usize = 4096;
 /// File descriptors allotted to each port's connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Shares {
-    /// Health probes and operators. They need few, and are allotted first.
+    /// The admin port's share. Health probes and operators need few, and are allotted first.
     pub admin: usize,
-    /// Other nodes, with a few links each.
+    /// The peer port's share, for a few links from each other node.
     pub peer: usize,
-    /// Agents, with up to one connection for each lane.
+    /// The upstream port's share, for agents, which open up to one connection for each lane.
     pub upstream: usize,
-    /// Clients, which get the remainder.
+    /// The proxy port's share, which is the remainder.
     pub proxy: usize,
 }
 
@@ -111,20 +112,24 @@ pub fn is_low(allowed: usize) -> bool {
 pub fn share(allowed: usize, wanted: Shares) -> Shares {
     // With a very low limit, reserve half.
     let free = allowed - RESERVED.min(allowed / 2);
-    // The admin and peer ports get at most a quarter each.
-    let or = |wanted: usize, max: usize| if wanted == 0 { max } else { wanted.min(free / 4) };
-    let admin = or(wanted.admin, (free / 8).min(256));
-    let peer = or(wanted.peer, (free / 8).min(4096));
+    // A configured share of the admin or the peer port is capped at a quarter.
+    let configured_or =
+        |wanted: usize, default: usize| if wanted == 0 { default } else { wanted.min(free / 4) };
+    let admin = configured_or(wanted.admin, (free / 8).min(256));
+    let peer = configured_or(wanted.peer, (free / 8).min(4096));
+
     // A node may be meant for many idle agents. A setting that would leave clients less than a sixteenth was chosen for
     // a higher limit, and gets the default.
     let fits = (1..=free - admin - peer - free / 16).contains(&wanted.upstream);
     let upstream = if fits { wanted.upstream } else { free / 4 };
+
     let left = free - admin - peer - upstream;
-    Shares { admin, peer, upstream, proxy: if wanted.proxy == 0 { left } else { wanted.proxy.min(left) } }
+    let proxy = if wanted.proxy == 0 { left } else { wanted.proxy.min(left) };
+    Shares { admin, peer, upstream, proxy }
 }
 
-/// Divides what [`share`] leaves to clients, for a node with public ports. They get half, or what a configured limit of
-/// the proxy port leaves, but at least an eighth.
+/// Divides what [`share`] leaves to clients between the proxy port and the public ports. The public ports get half, or
+/// what a configured limit of the proxy port leaves, but at least an eighth.
 pub fn share_clients(allowed: usize, wanted: Shares) -> ClientShares {
     let clients = share(allowed, Shares { proxy: 0, ..wanted }).proxy;
     let proxy = if wanted.proxy == 0 { clients / 2 } else { wanted.proxy.min(clients - clients / 8) };

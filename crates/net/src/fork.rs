@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
-/// The inode of the last socket with each descriptor, so the descriptor limit bounds it. The mutex is the standard
-/// library's, since unlocking one of `parking_lot` in a child may wait for a thread that is gone.
+/// The inode of the last socket that had each descriptor. The descriptor limit bounds the size of this map. The mutex
+/// is the standard library's, since unlocking one of `parking_lot` in a child may wait for a thread that is gone.
 static INODES: Mutex<BTreeMap<RawFd, u64>> = Mutex::new(BTreeMap::new());
 
 /// Starts to record sockets, for a program that may fork.
@@ -22,7 +22,10 @@ pub struct Sockets(Option<MutexGuard<'static, BTreeMap<RawFd, u64>>>);
 impl Sockets {
     /// Locks the record. Without [`enable`], this and the other methods do nothing.
     pub fn lock() -> Sockets {
-        Sockets(IS_ENABLED.load(Relaxed).then(|| INODES.lock().unwrap_or_else(PoisonError::into_inner)))
+        if !IS_ENABLED.load(Relaxed) {
+            return Sockets(None);
+        }
+        Sockets(Some(INODES.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
     /// Records a new socket.
@@ -39,6 +42,7 @@ impl Sockets {
     /// Empties the record, and returns each descriptor with its socket's inode. A descriptor that has another inode by
     /// now has been closed and reused.
     pub fn take(self) -> Vec<(RawFd, u64)> {
-        self.0.into_iter().flat_map(|mut inodes| std::mem::take(&mut *inodes)).collect()
+        let Some(mut inodes) = self.0 else { return Vec::new() };
+        std::mem::take(&mut *inodes).into_iter().collect()
     }
 }

@@ -12,7 +12,8 @@ use tokio::io::{AsyncRead, ReadBuf};
 use crate::http2::{Code, FrameMonitor, PREFACE};
 use crate::proxy_protocol::{Peek, ProxyProtocol, read};
 
-/// A header has one meaning regardless of read boundaries, consumes nothing of the client's data, and round-trips.
+/// Checks that a header has one meaning regardless of read boundaries, consumes nothing of the client's data, and
+/// round-trips.
 pub fn proxy_header(input: &[u8]) {
     let whole = read_header(input, usize::MAX);
     for step in [1, 5] {
@@ -62,17 +63,18 @@ impl Peek for Chunked<'_> {
     }
 }
 
-/// Regardless of read boundaries, the monitor agrees with a model that sees whole frames: on open streams, on
-/// incomplete heads, and on where a GOAWAY fits. A frame with the unused flag 0x80 is the server's.
+/// Checks that, regardless of read boundaries, the monitor agrees with a model that sees whole frames: on open streams,
+/// on incomplete heads, and on where a GOAWAY fits. A frame with the unused flag 0x80 is the server's.
 pub fn http2_frames(input: &[u8]) {
     let mut frames = Vec::new();
     let mut rest = input;
-    // Too few for a flood, whose detection depends on time.
+    // The limit keeps the frames too few for a flood, whose detection depends on time.
     while rest.len() >= 9 && frames.len() < 500 {
         let (frame, after) = rest.split_at(frame_length(rest).min(rest.len()));
         frames.push(frame);
         rest = after;
     }
+
     for step in [1, 7, usize::MAX] {
         let mut monitor = FrameMonitor::new();
         let mut model = Model::default();
@@ -81,9 +83,10 @@ pub fn http2_frames(input: &[u8]) {
         }
         for run in frames.chunk_by(|a, b| is_outbound(a) == is_outbound(b)) {
             for chunk in run.concat().chunks(step) {
-                match is_outbound(run[0]) {
-                    true => _ = monitor.wrote(chunk),
-                    false => assert!(monitor.read(chunk).is_ok(), "reported as a flood"),
+                if is_outbound(run[0]) {
+                    monitor.wrote(chunk);
+                } else {
+                    assert!(monitor.read(chunk).is_ok(), "reported as a flood");
                 }
             }
             for frame in run.iter() {
@@ -119,7 +122,7 @@ struct Model {
 }
 
 impl Model {
-    /// The types are DATA (0), HEADERS (1), RST_STREAM (3) and CONTINUATION (9).
+    /// Applies one frame. The types that matter are DATA (0), HEADERS (1), RST_STREAM (3) and CONTINUATION (9).
     fn apply(&mut self, frame: &[u8]) {
         let kind = frame[3];
         let stream = number(&frame[5..9]) & 0x7fff_ffff;
@@ -132,8 +135,10 @@ impl Model {
         match kind {
             _ if is_outbound(frame) => self.is_writing = is_truncated,
             1 => {
-                self.open.extend((stream > self.last_stream).then_some(stream));
-                self.last_stream = self.last_stream.max(stream);
+                if stream > self.last_stream {
+                    self.open.insert(stream);
+                    self.last_stream = stream;
+                }
                 self.is_in_head = is_truncated || !ends_headers;
             }
             9 => self.is_in_head = is_truncated || self.is_in_head && !ends_headers,

@@ -30,7 +30,7 @@ const MIN_CREDITED_DATA: u32 = 256;
 /// Burst limit for requests reset before their response (CVE-2023-44487). A proxy in front of many users resets
 /// requests legitimately, but only as fast as they click.
 const RESET_BURST: u32 = 1_000;
-/// Sustained rate of such resets. See [`RESET_BURST`].
+/// The sustained rate of requests that may be reset before their response.
 const RESETS_PER_SECOND: u32 = 100;
 
 const HEADER_LEN: usize = 9;
@@ -54,16 +54,19 @@ pub(crate) enum Code {
 pub(crate) struct FrameMonitor {
     inbound: FrameScanner,
     outbound: FrameScanner,
+    /// The client's budget of frames that carry no request.
     control: TokenBucket,
+    /// The client's budget of requests that it resets before their response is complete.
     resets: TokenBucket,
     /// The number of empty DATA frames that are free. Some clients send one after each message.
     free_empty_frames: u32,
     /// Streams whose response is not complete.
     open: HashSet<u32>,
+    /// The highest stream ID that the client has opened, or 0 before its first request.
     last_stream: u32,
     /// When the current incomplete header block started.
-    block: Option<Instant>,
-    /// The last frame of that block has not started.
+    partial_head_since: Option<Instant>,
+    /// Whether the last frame of the incomplete header block has yet to start.
     awaits_continuation: bool,
     /// When the client last sent something while no stream was open.
     idle_input_at: Option<Instant>,
@@ -91,7 +94,7 @@ impl FrameMonitor {
             free_empty_frames: 0,
             open: HashSet::new(),
             last_stream: 0,
-            block: None,
+            partial_head_since: None,
             awaits_continuation: false,
             idle_input_at: None,
         }
@@ -106,10 +109,11 @@ impl FrameMonitor {
             free_empty_frames,
             open,
             last_stream,
-            block,
+            partial_head_since,
             awaits_continuation,
             ..
         } = self;
+
         let mut result = Ok(());
         inbound.feed(bytes, |frame| {
             let mut spend = |budget: &mut TokenBucket, reason| {
@@ -132,11 +136,12 @@ impl FrameMonitor {
                     *last_stream = frame.stream;
                     open.insert(frame.stream);
                     control.refill(REQUEST_CREDIT);
-                    *block = None;
+                    *partial_head_since = None;
                     *awaits_continuation = !end_headers;
                 }
+                // HEADERS on an existing stream, such as trailers, carry no new request.
                 HEADERS => {
-                    *block = None;
+                    *partial_head_since = None;
                     *awaits_continuation = !end_headers;
                     spend(control, Reason::ControlFlood);
                 }
@@ -144,14 +149,25 @@ impl FrameMonitor {
                     *awaits_continuation &= !end_headers;
                     spend(control, Reason::ControlFlood);
                 }
-                RST_STREAM if open.remove(&frame.stream) => spend(resets, Reason::ResetFlood),
+                RST_STREAM => {
+                    let was_open = open.remove(&frame.stream);
+                    if was_open {
+                        spend(resets, Reason::ResetFlood);
+                    } else {
+                        spend(control, Reason::ControlFlood);
+                    }
+                }
                 _ => spend(control, Reason::ControlFlood),
             }
         });
         // END_HEADERS precedes the payload, which a client can withhold.
         let is_partial =
             *awaits_continuation || matches!(inbound.partial_payload(), Some(HEADERS | CONTINUATION));
-        *block = is_partial.then(|| block.unwrap_or_else(Instant::now));
+        if is_partial {
+            partial_head_since.get_or_insert_with(Instant::now);
+        } else {
+            *partial_head_since = None;
+        }
         if self.is_idle() {
             self.idle_input_at = Some(Instant::now());
         }
@@ -195,7 +211,7 @@ impl FrameMonitor {
 
     /// When the current incomplete header block started, or `None` if there is none.
     pub(crate) fn partial_head_since(&self) -> Option<Instant> {
-        self.block
+        self.partial_head_since
     }
 
     /// Encodes a GOAWAY frame. Returns `None` if another frame is partly written, since it cannot be sent then.
@@ -221,11 +237,13 @@ struct FrameScanner {
     /// Remaining bytes of the current payload.
     skip: u32,
     header: [u8; HEADER_LEN],
+    /// The number of bytes of `header` that have arrived.
     have: usize,
 }
 
 impl FrameScanner {
-    fn feed(&mut self, mut bytes: &[u8], mut frame: impl FnMut(Frame)) {
+    /// Scans the next bytes of the stream, and calls `on_frame` for each header that they complete.
+    fn feed(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(Frame)) {
         while !bytes.is_empty() {
             if self.skip > 0 {
                 let skipped = bytes.len().min(self.skip as usize);
@@ -233,6 +251,7 @@ impl FrameScanner {
                 bytes = &bytes[skipped..];
                 continue;
             }
+
             let taken = bytes.len().min(HEADER_LEN - self.have);
             self.header[self.have..self.have + taken].copy_from_slice(&bytes[..taken]);
             self.have += taken;
@@ -243,7 +262,8 @@ impl FrameScanner {
                 self.have = 0;
                 self.skip = len;
                 let next = bytes.first_chunk().copied().map(u32::from_be_bytes);
-                frame(Frame { next, len, kind, flags, stream: u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]) });
+                let stream = u32::from_be_bytes([s0 & 0x7f, s1, s2, s3]);
+                on_frame(Frame { next, len, kind, flags, stream });
             }
         }
     }
@@ -264,6 +284,7 @@ struct TokenBucket {
     left: u32,
     max: u32,
     per_second: u32,
+    /// When tokens were last added for the time that has passed.
     filled: Instant,
 }
 

@@ -21,13 +21,13 @@ use crate::tls::{LiveClientTls, describe};
 
 const USER_AGENT: &str = concat!("piko/", env!("CARGO_PKG_VERSION"));
 const MAX_REDIRECTS: usize = 5;
-/// How long a body that nobody needs is read.
+/// How long an unwanted response body is drained, so that its connection can be reused.
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Bounds on one request.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// For the whole exchange, including redirects and the response body.
+    /// The time limit for the whole exchange, including redirects and the response body.
     pub timeout: Duration,
     /// Largest response body, in bytes.
     pub max_body: usize,
@@ -53,8 +53,8 @@ pub struct HttpClient {
     tls: LiveClientTls,
     limits: Limits,
     follows_redirects: bool,
-    /// A connection is driven by the runtime that opened it. With a shared pool, a request would often have to wake
-    /// another worker and be woken by it.
+    /// The pools of each thread. A connection is driven by the runtime that opened it. With a shared pool, a request
+    /// would often have to wake another worker and be woken by it.
     pools: Mutex<HashMap<ThreadId, Pools>>,
 }
 
@@ -62,13 +62,14 @@ pub struct HttpClient {
 #[derive(Debug, Clone)]
 struct Pools {
     tls: Arc<ClientConfig>,
+    /// The client that follows the proxy variables.
     proxied: Client,
-    /// For loopback hosts, which a proxy cannot reach.
+    /// The client for loopback hosts, which a proxy cannot reach.
     direct: Client,
 }
 
 impl HttpClient {
-    /// Connects to nothing until the first request.
+    /// Creates a client that follows redirects. It opens no connection until the first request.
     pub fn new(tls: LiveClientTls, limits: Limits) -> HttpClient {
         HttpClient { tls, limits, follows_redirects: true, pools: Mutex::default() }
     }
@@ -100,7 +101,7 @@ impl HttpClient {
         let timeout = self.limits.timeout;
         let received = tokio::time::timeout(timeout, self.start(request)).await;
         let mut received = received.map_err(|_| HttpError::Timeout(timeout))??;
-        // Only so that the connection can be reused.
+        // The body is drained only so that the connection can be reused.
         let _ = tokio::time::timeout(DISCARD_TIMEOUT, self.read_body(&mut received)).await;
         Ok(head_of(&mut received))
     }
@@ -111,8 +112,11 @@ impl HttpClient {
             .map_err(|e| HttpError::Transport(format!("invalid URL: {e}")))?;
         let pools = self.pools()?;
         let client = if is_loopback(&url) { pools.direct } else { pools.proxied };
-        let request = client.request(head.method, url).headers(head.headers);
-        Ok(if body.is_empty() { request } else { request.body(body) }.send().await?)
+        let mut request = client.request(head.method, url).headers(head.headers);
+        if !body.is_empty() {
+            request = request.body(body);
+        }
+        Ok(request.send().await?)
     }
 
     async fn read_body(&self, received: &mut reqwest::Response) -> Result<Bytes, HttpError> {
@@ -126,6 +130,7 @@ impl HttpClient {
         Ok(body.freeze())
     }
 
+    /// Returns the calling thread's clients, which are rebuilt if the TLS files have changed.
     fn pools(&self) -> Result<Pools, HttpError> {
         let tls = self.tls.current().config;
         let mut pools = self.pools.lock();
@@ -133,6 +138,7 @@ impl HttpClient {
         if let Some(current) = pools.get(&thread).filter(|pools| Arc::ptr_eq(&pools.tls, &tls)) {
             return Ok(current.clone());
         }
+
         let builder = || {
             let builder = Client::builder().tls_backend_preconfigured(ClientConfig::clone(&tls));
             let policy = if self.follows_redirects { Policy::custom(redirect) } else { Policy::none() };
@@ -140,7 +146,9 @@ impl HttpClient {
         };
         let proxied = builder().build()?;
         let direct = builder().no_proxy().build()?;
-        Ok(pools.entry(thread).insert_entry(Pools { tls, proxied, direct }).get().clone())
+        let rebuilt = Pools { tls, proxied, direct };
+        pools.insert(thread, rebuilt.clone());
+        Ok(rebuilt)
     }
 }
 
@@ -171,9 +179,11 @@ pub fn bearer(token: &str) -> Result<HeaderValue, &'static str> {
 /// The delay that `Retry-After` asks for, in seconds or as a date (RFC 9110, section 10.2.3).
 pub fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let value = headers.get(RETRY_AFTER)?.to_str().ok()?;
-    let until_date =
-        || Some(httpdate::parse_http_date(value).ok()?.duration_since(SystemTime::now()).unwrap_or_default());
-    value.parse().ok().map(Duration::from_secs).or_else(until_date)
+    if let Ok(seconds) = value.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = httpdate::parse_http_date(value).ok()?;
+    Some(date.duration_since(SystemTime::now()).unwrap_or_default())
 }
 
 fn redirect(attempt: Attempt<'_>) -> Action {

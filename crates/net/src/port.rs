@@ -20,7 +20,7 @@ use crate::stats::{Counts, Reason};
 
 /// Initial delay after `accept` fails for lack of file descriptors or memory, when an immediate retry would fail too.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-/// The delay doubles up to this.
+/// The longest delay after `accept` fails. The delay doubles with each failure.
 const MAX_BACKOFF: Duration = Duration::from_secs(1);
 /// Maximum rejected connections kept open so that they can read the response. Any more are closed immediately.
 const MAX_LINGERING_REJECTIONS: usize = 64;
@@ -46,16 +46,16 @@ pub struct AcceptedConnection {
     pub stream: TcpStream,
     /// The socket's peer address, or the client address from [`AcceptedConnection::read_proxy_header`].
     pub from: SocketAddr,
-    /// The socket's peer, if it has replaced `from` with a PROXY protocol header.
+    /// The socket's peer, if its PROXY protocol header has replaced `from`.
     pub proxy: Option<IpAddr>,
-    /// Must be held for the lifetime of the connection.
+    /// The limiter's permit, which must be held for the lifetime of the connection.
     pub permit: Permit,
 }
 
 /// The runtime that serves a connection, with an optional guard. A runtime [`Handle`] converts into it.
 pub struct Placement {
     on: Handle,
-    /// Dropped when the connection has ended.
+    /// A guard that is dropped when the connection has ended.
     held: Option<Box<dyn Send>>,
 }
 
@@ -82,7 +82,9 @@ impl From<Handle> for Placement {
 pub struct Port {
     limiter: Arc<Limiter>,
     rejections: Rejections,
+    /// The number of rejected connections that are still open.
     rejecting: Arc<AtomicUsize>,
+    /// The token whose cancellation stops the accept loops.
     accepting: CancellationToken,
     tasks: TaskTracker,
 }
@@ -93,7 +95,7 @@ impl Port {
         Port::with_limiter(Limiter::new(limits, counts), rejections)
     }
 
-    /// Like [`Port::new`], for example with a [`Limiter::exact`].
+    /// Creates a port with no listeners yet and the given limiter, such as a [`Limiter::exact`].
     pub fn with_limiter(limiter: Arc<Limiter>, rejections: Rejections) -> Port {
         Port {
             limiter,
@@ -245,6 +247,7 @@ impl Port {
         }
     }
 
+    /// Gets a permit for a connection and spawns its task on the runtime that `at` picks, or else rejects it.
     fn admit<S, F>(
         &self,
         stream: TcpStream,
@@ -261,8 +264,9 @@ impl Port {
             Ok(permit) => permit,
             Err(reason) => return self.reject(stream, from, reason),
         };
-        // Fails only if the connection is already closed.
+        // This fails only if the connection is already closed.
         let _ = stream.set_nodelay(true);
+
         let watch = permit.watch();
         let serve = serve.clone();
         let Placement { on: to, held } = at(from.ip());
@@ -295,6 +299,7 @@ impl Port {
         if response.is_empty() || self.rejecting.load(Relaxed) >= MAX_LINGERING_REJECTIONS {
             return;
         }
+
         // Concurrent callers may slightly exceed the limit, which is harmless.
         self.rejecting.fetch_add(1, Relaxed);
         let rejecting = self.rejecting.clone();

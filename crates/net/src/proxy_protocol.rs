@@ -22,6 +22,12 @@ const MAX_V1_LEN: usize = 107;
 /// Maximum length of a version 2 header after its first 16 bytes: up to 36 bytes of addresses, plus TLVs. AWS load
 /// balancers send fewer than 100 bytes.
 const MAX_V2_PAYLOAD: usize = 2 << 10;
+/// The version 2 command for a connection of the proxy's own, such as a health check.
+const V2_LOCAL: u8 = 0x20;
+/// The version 2 command for a connection that is relayed for a client.
+const V2_PROXY: u8 = 0x21;
+const V2_TCP_OVER_IPV4: u8 = 0x11;
+const V2_TCP_OVER_IPV6: u8 = 0x21;
 /// Time limit for the header, which normally arrives in the first packet.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -54,32 +60,32 @@ impl ProxyProtocol {
         let Some(client) = client else {
             return match self {
                 ProxyProtocol::V1 => b"PROXY UNKNOWN\r\n".to_vec(),
-                // LOCAL, no addresses.
-                ProxyProtocol::V2 => [&SIGNATURE[..], &[0x20, 0, 0, 0]].concat(),
+                ProxyProtocol::V2 => [&SIGNATURE[..], &[V2_LOCAL, 0, 0, 0]].concat(),
             };
         };
         let (name, family, destination) = match client {
-            SocketAddr::V4(_) => ("TCP4", 0x11, IpAddr::from(Ipv4Addr::UNSPECIFIED)),
-            SocketAddr::V6(_) => ("TCP6", 0x21, IpAddr::from(Ipv6Addr::UNSPECIFIED)),
+            SocketAddr::V4(_) => ("TCP4", V2_TCP_OVER_IPV4, IpAddr::from(Ipv4Addr::UNSPECIFIED)),
+            SocketAddr::V6(_) => ("TCP6", V2_TCP_OVER_IPV6, IpAddr::from(Ipv6Addr::UNSPECIFIED)),
         };
         if self == ProxyProtocol::V1 {
             return format!("PROXY {name} {} {destination} {} {port}\r\n", client.ip(), client.port())
                 .into_bytes();
         }
+
         let octets = |ip: IpAddr| match ip {
             IpAddr::V4(ip) => ip.octets().to_vec(),
             IpAddr::V6(ip) => ip.octets().to_vec(),
         };
         let ports = [client.port().to_be_bytes(), port.to_be_bytes()].concat();
         let addresses = [octets(client.ip()), octets(destination), ports].concat();
-        // 12 or 36 bytes.
-        [&SIGNATURE[..], &[0x21, family, 0, addresses.len() as u8], &addresses].concat()
+        // The addresses take 12 or 36 bytes, so the high byte of their length is zero.
+        [&SIGNATURE[..], &[V2_PROXY, family, 0, addresses.len() as u8], &addresses].concat()
     }
 }
 
 impl AcceptedConnection {
-    /// Discards a header if there is one, since a load balancer may send it to all ports. The peer address stays, so its
-    /// source need not be trusted. Returns `None` if it is invalid.
+    /// Discards a PROXY protocol header if there is one, since a load balancer may send it to all ports. The peer
+    /// address stays, so the sender need not be trusted. Returns `None` if the header is invalid.
     pub async fn skip_proxy_header(self) -> Option<AcceptedConnection> {
         if timeout(HEADER_TIMEOUT, has_header(&self.stream)).await != Ok(true) {
             return Some(self);
@@ -136,6 +142,7 @@ pub(crate) async fn read(stream: &mut impl Peek) -> Result<Option<SocketAddr>> {
         stream.read_exact(&mut payload).await?;
         return parse_v2(fixed[0], fixed[1], &payload);
     }
+
     let mut line = first.to_vec();
     while line.starts_with(b"PROXY ") && !line.ends_with(b"\n") && line.len() < MAX_V1_LEN {
         // Peek first: the bytes after the line belong to the client.
@@ -148,10 +155,11 @@ pub(crate) async fn read(stream: &mut impl Peek) -> Result<Option<SocketAddr>> {
         line.resize(start + end.max(1), 0);
         stream.read_exact(&mut line[start..]).await?;
     }
-    parse_v1(&line).ok_or_else(invalid)
+    parse_v1(&line)
 }
 
-/// A dual-stack load balancer reports IPv4 clients as `::ffff:a.b.c.d`. They get the address of a direct connection.
+/// Builds a client's address. A dual-stack load balancer reports IPv4 clients as `::ffff:a.b.c.d`, which is converted
+/// to the address that a direct connection would have.
 fn client_addr(ip: IpAddr, port: u16) -> SocketAddr {
     SocketAddr::new(ip.to_canonical(), port)
 }
@@ -160,16 +168,20 @@ fn invalid() -> Error {
     Error::new(ErrorKind::InvalidData, "missing or invalid PROXY protocol header")
 }
 
-/// Parses a version 1 header. The outer `None` means that it is invalid.
-fn parse_v1(line: &[u8]) -> Option<Option<SocketAddr>> {
-    let line = std::str::from_utf8(line).ok()?.strip_prefix("PROXY ")?.strip_suffix("\r\n")?;
-    let parts: Vec<_> = line.split(' ').collect();
-    match parts[..] {
-        ["UNKNOWN", ..] => Some(None),
-        ["TCP4" | "TCP6", client, _, port, _] => {
-            Some(Some(client_addr(client.parse().ok()?, port.parse().ok()?)))
+/// Parses a version 1 header. Returns `None` if it names no client.
+fn parse_v1(line: &[u8]) -> Result<Option<SocketAddr>> {
+    let line = std::str::from_utf8(line).map_err(|_| invalid())?;
+    let fields =
+        line.strip_prefix("PROXY ").and_then(|rest| rest.strip_suffix("\r\n")).ok_or_else(invalid)?;
+    let fields: Vec<_> = fields.split(' ').collect();
+    match fields[..] {
+        ["UNKNOWN", ..] => Ok(None),
+        ["TCP4" | "TCP6", ip, _, port, _] => {
+            let ip = ip.parse().map_err(|_| invalid())?;
+            let port = port.parse().map_err(|_| invalid())?;
+            Ok(Some(client_addr(ip, port)))
         }
-        _ => None,
+        _ => Err(invalid()),
     }
 }
 
@@ -183,11 +195,11 @@ fn parse_v2(command: u8, family: u8, payload: &[u8]) -> Result<Option<SocketAddr
         Some(client_addr(ip.ok()?, u16::from_be_bytes([port[0], port[1]])))
     };
     match (command, family) {
-        (0x20, _) => Ok(None),
-        (0x21, 0x11) => client(4).map(Some).ok_or_else(invalid),
-        (0x21, 0x21) => client(16).map(Some).ok_or_else(invalid),
-        // UDP or a Unix socket: no usable client address.
-        (0x21, _) => Ok(None),
+        (V2_LOCAL, _) => Ok(None),
+        (V2_PROXY, V2_TCP_OVER_IPV4) => client(4).map(Some).ok_or_else(invalid),
+        (V2_PROXY, V2_TCP_OVER_IPV6) => client(16).map(Some).ok_or_else(invalid),
+        // UDP and Unix sockets have no usable client address.
+        (V2_PROXY, _) => Ok(None),
         _ => Err(invalid()),
     }
 }

@@ -14,8 +14,8 @@ pub const SILENCE: Duration = Duration::from_secs(60);
 const PROBE_INTERVAL: Duration = Duration::from_secs(15);
 /// Unsent bytes allowed by [`limit_unsent`]: what Linux sends at a time. A lower limit slows fast uploads.
 pub(crate) const MAX_UNSENT: u32 = 64 << 10;
-/// Without `SO_REUSEADDR`, connections in TIME_WAIT would block a port after a restart. On Windows, the option would
-/// instead allow binding a port that is in use.
+/// Whether listeners set `SO_REUSEADDR`. Without it, connections in TIME_WAIT would block a port after a restart. On
+/// Windows, the option would instead allow binding a port that is in use.
 const REUSE_ADDRESS: bool = cfg!(unix);
 
 /// Enables TCP keepalive, with probes starting after `idle`. Connections accepted from a listener inherit it.
@@ -61,7 +61,8 @@ pub(crate) fn has_unsent(socket: &TcpStream) -> bool {
     !is_empty
 }
 
-/// Asks the kernel, because the runtime considers a socket writable until a write fails.
+/// Whether the kernel reports the socket as writable. The runtime cannot tell, because it considers a socket writable
+/// until a write fails.
 #[cfg(target_os = "linux")]
 pub(crate) fn is_writable(socket: &TcpStream) -> bool {
     use std::os::fd::AsFd as _;
@@ -116,7 +117,7 @@ impl BoundSocket {
         self.0.local_addr()?.as_socket().ok_or_else(|| ErrorKind::AddrNotAvailable.into())
     }
 
-    /// Turns it into a listener like that of [`listen`].
+    /// Starts to listen, and returns a listener like that of [`listen`].
     ///
     /// # Errors
     /// Fails if another socket has started to listen on the address.

@@ -12,7 +12,7 @@ use crate::http2::Code;
 use crate::limiter::ConnState;
 use crate::stats::Reason;
 
-/// Sent to a client that times out partway through a request head.
+/// The response to a client that times out partway through a request head.
 const REQUEST_TIMEOUT: &[u8] =
     b"HTTP/1.1 408 Request Timeout\r\nContent-Length: 0\r\nConnection: close\r\n\r\n";
 
@@ -42,6 +42,7 @@ impl Conn {
         if self.http2.is_some() {
             return self.go_away(Code::NoError, reason.as_str(), cx);
         }
+
         // A client that has sent nothing would mistake the 408 for the response to its first request.
         if self.limits.http && reason == Reason::SlowHead && self.received > 0 {
             if let Poll::Ready(Ok(sent)) = Pin::new(&mut self.io).poll_write(cx, REQUEST_TIMEOUT) {
@@ -53,7 +54,7 @@ impl Conn {
         self.read_ended = true;
     }
 
-    /// Ready when a write has been blocked for too long. Call it whenever a write returns `Pending`.
+    /// Returns an error once a write has been blocked for too long. Call it whenever a write returns `Pending`.
     pub(super) fn poll_stall(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let Some(limit) = self.limits.write else { return Poll::Pending };
         let until = *self.stalled.get_or_insert_with(Instant::now) + limit;
@@ -63,7 +64,8 @@ impl Conn {
     }
 }
 
-/// Ready at `until`. The timer is reset only if it would fire too late, so most requests do not touch it.
+/// Returns `Ready` once `until` has passed. The timer is reset only if it would fire too late, so most requests do not
+/// touch it.
 pub(super) fn poll_until(
     timer: &mut Option<Pin<Box<Sleep>>>,
     until: Instant,

@@ -22,24 +22,27 @@ use crate::tls::Io;
 const LINGER: Duration = Duration::from_secs(2);
 /// How long an HTTP/2 client can prolong the wait by sending.
 const MAX_HTTP2_LINGER: Duration = Duration::from_secs(30);
+/// How often a closing HTTP/2 connection checks whether the kernel has sent everything.
 const UNSENT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum bytes to drain: enough for what was in flight when the client read the response.
+/// The maximum number of bytes to drain, which covers what was in flight when the client read the response.
 const LINGER_BYTES: usize = 1 << 20;
 
 impl Conn {
-    /// Whether this is an HTTP/2 connection whose client seems to have all of its responses. If so, dropping it closes it
-    /// without lingering.
+    /// Skips the lingering close of an HTTP/2 connection whose client seems to have all of its responses. Returns true
+    /// in that case, and dropping the connection then closes it at once.
     pub fn release_if_unused(&mut self) -> bool {
         let Some(http2) = &self.http2 else { return false };
-        // A close that has begun follows the client's input by itself.
+        // A lingering close that has begun already tracks the client's input, and ends by itself.
         if !matches!(self.linger, Linger::Open) {
             return false;
         }
+
         let (state, since) = self.permit.state();
         let quiet_since = http2.idle_input_at().map_or(since, |at| at.max(since));
         if state != ConnState::Idle || quiet_since.elapsed() < LINGER || has_unsent(self.io.tcp()) {
             return false;
         }
+
         self.linger = Linger::Done;
         true
     }
@@ -49,6 +52,7 @@ impl Conn {
         self.http2.is_some() && !self.read_ended && self.permit.state().0 == ConnState::Idle
     }
 
+    /// Shuts down the write side and starts to discard input. The client can prolong that phase up to `max`.
     fn poll_start_lingering(&mut self, cx: &mut Context<'_>, max: Duration) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.io).poll_shutdown(cx))?;
         let now = Instant::now();
@@ -56,11 +60,13 @@ impl Conn {
         Poll::Ready(Ok(()))
     }
 
+    /// Drives the lingering close through the states of [`Linger`].
     pub(super) fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.mark_clean_end();
         if matches!(self.linger, Linger::Open) && self.has_finished_http2() {
             self.linger = Linger::Sending;
         }
+
         loop {
             match &mut self.linger {
                 Linger::Open => ready!(self.poll_start_lingering(cx, LINGER))?,

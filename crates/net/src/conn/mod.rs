@@ -4,6 +4,9 @@
 //! requests, and the write timeout while a write is blocked. The [`ConnState`] selects the read timeout, and is set by
 //! the code that sees requests start and end. When a read times out, the reader sees EOF, as if the client had closed.
 //! A client that is partway through a head gets a 408 first.
+//!
+//! This file holds the state of a [`Conn`]. Start with `stream`, which reads and writes. It calls `deadline` for the
+//! timeouts and `linger` for the close.
 
 mod deadline;
 mod linger;
@@ -29,16 +32,16 @@ use crate::tls::{self, Io};
 /// Timeouts of a connection. `None` means no limit.
 #[derive(Debug, Clone, Copy)]
 pub struct ConnLimits {
-    /// For the first byte, before TLS.
+    /// The time limit for the first byte, before TLS.
     pub first_byte: Option<Duration>,
-    /// For a whole TLS handshake, from its first byte.
+    /// The time limit for a whole TLS handshake, from its first byte.
     pub tls: Duration,
-    /// For a complete request head. Measured from the accept for the first request, so it includes TLS, and from the
-    /// first byte for later requests.
+    /// The time limit for a complete request head. It runs from the accept for the first request, so it includes TLS,
+    /// and from the first byte for later requests.
     pub head: Option<Duration>,
-    /// For the first byte of the next request.
+    /// The time limit for the first byte of the next request.
     pub idle: Option<Duration>,
-    /// For a blocked write to make progress.
+    /// The time limit for a blocked write to make progress.
     pub write: Option<Duration>,
     /// Whether the port speaks HTTP/1, so that a head timeout gets a 408.
     pub http: bool,
@@ -53,22 +56,22 @@ pub struct Conn {
     limits: ConnLimits,
     ahead: ReadAhead,
     http2: Option<Box<http2::FrameMonitor>>,
-    /// Wakes the reader at its deadline. May fire early, but never late.
+    /// The timer that wakes the reader at its deadline. It may fire early, but never late.
     read_timer: Option<Pin<Box<Sleep>>>,
     write_timer: Option<Pin<Box<Sleep>>>,
     /// When the current write became blocked.
     stalled: Option<Instant>,
-    /// Reads return EOF, after a timeout or a flood.
+    /// Whether reads return EOF, as they do after a timeout, a flood or an abort.
     read_ended: bool,
-    /// The client has closed its side.
+    /// Whether the client has closed its side.
     client_closed: bool,
     /// The first write error.
     write_error: Option<io::ErrorKind>,
-    /// Writes are discarded, after a 408, a GOAWAY or an abort.
+    /// Whether writes are discarded, as they are after a 408, a GOAWAY or an abort.
     discard_writes: bool,
-    /// See [`Conn::set_unframed`].
+    /// Whether only the close delimits the remaining output. See [`Conn::set_unframed`].
     unframed: bool,
-    /// See [`Conn::is_client_verified`].
+    /// Whether the acceptor verified the client's certificate chain.
     client_verified: bool,
     linger: Linger,
     received: u64,
@@ -85,12 +88,15 @@ struct ReadAhead {
 
 /// State of the lingering close.
 enum Linger {
+    /// The close has not begun.
     Open,
     /// An HTTP/2 connection waits for the kernel to send the rest, which cannot be observed after the shutdown.
     Sending,
     /// The write side is shut down, and incoming bytes are discarded.
     Closing {
+        /// The number of bytes that may still be discarded.
         left: usize,
+        /// When the connection closes, unless the client sends more.
         until: Instant,
         /// The latest time to which `until` can be extended.
         limit: Instant,
@@ -116,6 +122,7 @@ impl Conn {
             }
             return None;
         }
+
         match tls::accept(acceptor, stream, limits.tls).await {
             Ok(io) => Some(Conn::new(io, from, proxy, permit, limits)),
             Err(e) => {
@@ -305,7 +312,7 @@ impl Conn {
         error
     }
 
-    /// Updates the state of an HTTP/2 connection. Returns true if it has just become idle.
+    /// Marks an HTTP/2 connection as idle or busy. Returns true if it has just become idle.
     fn update_idle(&self) -> bool {
         let Some(http2) = self.http2.as_ref().filter(|http2| http2.has_request()) else { return false };
         let state = if http2.is_idle() { ConnState::Idle } else { ConnState::Busy };

@@ -9,30 +9,39 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::deadline::poll_until;
 use super::{Conn, Linger};
 
+impl Conn {
+    /// Moves the bytes that protocol detection has read into `buf`. They were counted when they were first read.
+    fn replay_read_ahead(&mut self, buf: &mut ReadBuf<'_>) {
+        let before = buf.filled().len();
+        let n = self.ahead().len().min(buf.remaining());
+        buf.put_slice(&self.ahead()[..n]);
+        self.ahead.read += n as u8;
+        if let Some(http2) = &mut self.http2 {
+            // These bytes are only the preface, which cannot be a flood.
+            let _ = http2.read(&buf.filled()[before..]);
+        }
+    }
+}
+
 impl AsyncRead for Conn {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.read_ended {
             return Poll::Ready(Ok(()));
         }
-        let before = buf.filled().len();
         if this.ahead.read < this.ahead.len {
-            // These bytes were counted when they were first read.
-            let n = this.ahead().len().min(buf.remaining());
-            buf.put_slice(&this.ahead()[..n]);
-            this.ahead.read += n as u8;
-            if let Some(http2) = &mut this.http2 {
-                let _ = http2.read(&buf.filled()[before..]); // only the preface, which cannot be a flood
-            }
+            this.replay_read_ahead(buf);
             return Poll::Ready(Ok(()));
         }
+
+        let before = buf.filled().len();
         match Pin::new(&mut this.io).poll_read(cx, buf) {
             Poll::Ready(Ok(())) if buf.filled().len() == before => {
                 // A read into a full buffer also returns no bytes, but is not EOF.
                 this.client_closed = buf.remaining() > 0;
                 match this.write_error {
-                    // The kernel reports a reset only once, and a write consumed it. A broken pipe follows a clean
-                    // close.
+                    // The kernel reports a reset only once. If a write consumed it, this read must not look like a
+                    // clean EOF. A broken pipe is no such reset, since it follows a clean close.
                     Some(reset) if this.client_closed && reset != io::ErrorKind::BrokenPipe => {
                         Poll::Ready(Err(reset.into()))
                     }

@@ -28,14 +28,15 @@ pub(super) struct Entry {
     pub(super) id: u64,
     /// The [`ConnState`] in the low three bits. The rest is when it was set, in milliseconds since the limiter started.
     state: AtomicU64,
-    /// Aborts the task that serves the connection. The handle keeps the task's memory alive even after it ends.
+    /// The handle that aborts the task serving the connection. It keeps the task's memory alive even after the task
+    /// ends.
     task: Mutex<Option<AbortHandle>>,
-    /// Dropped with the permit.
+    /// A value that is dropped together with the connection's permit.
     pub(super) guard: Mutex<Option<Box<dyn Send>>>,
 }
 
 impl Entry {
-    /// A connection accepted at `now`, in milliseconds since the limiter started.
+    /// Creates the record of a connection accepted at `now`, in milliseconds since the limiter started.
     pub(super) fn new(id: u64, now: u64) -> Entry {
         Entry {
             id,

@@ -2,6 +2,8 @@
 //!
 //! A full port evicts its longest-idle connections instead of rejecting the new one, so silent clients cannot lock out
 //! legitimate ones. A connection that is serving a request or has authenticated is never evicted.
+//!
+//! Start at [`Limiter::enter`]. `entry` holds the record of one connection, and `per_address` the counts by address.
 
 mod entry;
 mod per_address;
@@ -46,24 +48,33 @@ pub struct LimiterConfig {
     pub reserve: usize,
 }
 
+/// What a full port does with a new connection, before it turns to the reserve.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WhenFull {
+    /// It evicts idle connections, and may briefly exceed its limit while they close.
+    Evict,
+    /// It makes no room, so the limit is exact.
+    Reject,
+}
+
 /// Issues the connection permits of one port.
 pub struct Limiter {
     max: AtomicUsize,
     reserve: usize,
-    /// See [`Limiter::within`].
+    /// The permits that this port shares with others. See [`Limiter::within`].
     budget: Option<Arc<Semaphore>>,
-    /// See [`Limiter::exact`].
-    is_exact: bool,
+    when_full: WhenFull,
     counts: Arc<Counts>,
     started: Instant,
     open: AtomicUsize,
-    next: AtomicU64,
+    next_id: AtomicU64,
     per_address: PerAddress,
     entries: [Mutex<HashMap<u64, Arc<Entry>>>; SHARDS],
     /// Earliest time of the next search for idle connections, in milliseconds since `started`.
     search_at: AtomicU64,
     /// Aborted connections whose tasks have not ended yet. They still hold their permits and file descriptors.
     closing: AtomicUsize,
+    /// Notified whenever an aborted connection has closed.
     closed: Notify,
 }
 
@@ -79,23 +90,24 @@ pub struct Permit {
 impl Limiter {
     /// Creates an empty limiter that records admissions and evictions in `counts`.
     pub fn new(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
-        Limiter::build(limits, false, None, counts)
+        Limiter::build(limits, WhenFull::Evict, None, counts)
     }
 
-    /// Like [`Limiter::new`], for connections that are never idle: it admits none beyond `max` and the reserve, and does not
+    /// Creates a limiter for connections that are never idle. It admits none beyond `max` and the reserve, and does not
     /// evict to make room.
     pub fn exact(limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
-        Limiter::build(limits, true, None, counts)
+        Limiter::build(limits, WhenFull::Reject, None, counts)
     }
 
-    /// Like [`Limiter::exact`], but each connection also takes a permit of `budget`, which several ports share.
+    /// Creates an [exact](Limiter::exact) limiter whose connections each also take a permit of `budget`, which several
+    /// ports share.
     pub fn within(budget: Arc<Semaphore>, limits: LimiterConfig, counts: Arc<Counts>) -> Arc<Limiter> {
-        Limiter::build(limits, true, Some(budget), counts)
+        Limiter::build(limits, WhenFull::Reject, Some(budget), counts)
     }
 
     fn build(
         limits: LimiterConfig,
-        is_exact: bool,
+        when_full: WhenFull,
         budget: Option<Arc<Semaphore>>,
         counts: Arc<Counts>,
     ) -> Arc<Limiter> {
@@ -104,11 +116,11 @@ impl Limiter {
             max: AtomicUsize::new(limits.max),
             reserve: limits.reserve,
             budget,
-            is_exact,
+            when_full,
             counts,
             started: Instant::now(),
             open: AtomicUsize::new(0),
-            next: AtomicU64::new(0),
+            next_id: AtomicU64::new(0),
             entries: Default::default(),
             search_at: AtomicU64::new(0),
             closing: AtomicUsize::new(0),
@@ -167,34 +179,42 @@ impl Limiter {
     /// Returns the reason for rejecting it.
     pub fn enter(self: &Arc<Limiter>, from: SocketAddr) -> Result<Permit, Reason> {
         let address = self.per_address.take(from.ip(), self.max()).map_err(|()| Reason::AddressShare)?;
+
         // Increment before comparing, so that two concurrent callers cannot both take the last permit.
         let taken = self.open.fetch_add(1, Relaxed);
-        let mut reserve = false;
-        if taken >= self.max() {
-            // Evicted connections release their permits shortly afterward. Until then, the limit may be exceeded by a
-            // few.
-            let freed = !self.is_exact && (self.evict() > 0 || taken < self.max() + self.eviction_batch());
-            reserve = !freed;
-            if reserve && taken >= self.max() + self.reserve {
-                self.open.fetch_sub(1, Relaxed);
-                self.per_address.release(address);
-                return Err(Reason::Full);
-            }
-        }
-        if self
-            .budget
-            .as_ref()
-            .is_some_and(|budget| budget.try_acquire().map(|permit| permit.forget()).is_err())
-        {
+        let reserve = taken >= self.max() && !self.make_room(taken);
+        let is_reserve_exhausted = reserve && taken >= self.max() + self.reserve;
+        if is_reserve_exhausted || !self.take_from_budget() {
             self.open.fetch_sub(1, Relaxed);
             self.per_address.release(address);
             return Err(Reason::Full);
         }
-        let id = self.next.fetch_add(1, Relaxed);
+
+        let id = self.next_id.fetch_add(1, Relaxed);
         let entry = Arc::new(Entry::new(id, self.now()));
         self.entries[shard(id)].lock().insert(id, entry.clone());
         self.counts.accept();
         Ok(Permit { limiter: self.clone(), entry, address, reserve })
+    }
+
+    /// Tries to make room on a full port that has `taken` other connections. Returns whether one more may enter.
+    ///
+    /// Evicted connections release their permits shortly afterward. Until then, the limit may be exceeded by a few.
+    fn make_room(&self, taken: usize) -> bool {
+        if self.when_full == WhenFull::Reject {
+            return false;
+        }
+        let evicted = self.evict();
+        evicted > 0 || taken < self.max() + self.eviction_batch()
+    }
+
+    /// Takes a permit of the shared budget, if the port has one. Returns false if the budget is exhausted.
+    fn take_from_budget(&self) -> bool {
+        let Some(budget) = &self.budget else { return true };
+        let Ok(permit) = budget.try_acquire() else { return false };
+        // Dropping the connection's `Permit` adds it back.
+        permit.forget();
+        true
     }
 
     /// Evicts a batch of the longest-idle connections and returns their number. Closing ones go first. In a flood, those
@@ -205,20 +225,14 @@ impl Limiter {
         if now < self.search_at.load(Relaxed) {
             return 0;
         }
-        let mut idle: Vec<(ConnState, u64, Arc<Entry>)> = Vec::new();
-        for entries in &self.entries {
-            let entries = entries.lock();
-            idle.extend(entries.values().filter_map(|entry| {
-                let (state, since) = entry.state();
-                let evictable = !matches!(state, ConnState::Busy | ConnState::Aborted);
-                (evictable && entry.has_task()).then(|| (state, since, entry.clone()))
-            }));
-        }
+
+        let mut idle = self.evictable();
         let wanted = self.eviction_batch().min(idle.len());
         if wanted == 0 {
             self.search_at.store(now + SEARCH_BACKOFF.as_millis() as u64, Relaxed);
             return 0;
         }
+
         if wanted < idle.len() {
             let is_silent = |state: ConnState| matches!(state, ConnState::New | ConnState::Head);
             let silent = idle.iter().filter(|(state, ..)| is_silent(*state)).count();
@@ -228,12 +242,27 @@ impl Limiter {
                 (state != ConnState::Closing, is_silent(state) != is_flood, since)
             });
         }
+
         idle.truncate(wanted);
         for (.., entry) in &idle {
             self.abort(entry);
             self.counts.record(Reason::Evicted, &"longest idle connection on a full port");
         }
         wanted
+    }
+
+    /// Returns the connections that may be evicted, each with its state and the time when that was set.
+    fn evictable(&self) -> Vec<(ConnState, u64, Arc<Entry>)> {
+        let mut evictable = Vec::new();
+        for entries in &self.entries {
+            for entry in entries.lock().values() {
+                let (state, since) = entry.state();
+                if !matches!(state, ConnState::Busy | ConnState::Aborted) && entry.has_task() {
+                    evictable.push((state, since, entry.clone()));
+                }
+            }
+        }
+        evictable
     }
 
     /// Aborts every connection, whatever its state, and returns their number.
@@ -265,7 +294,8 @@ impl Limiter {
     fn abort(&self, entry: &Entry) {
         // Mark before aborting, so that the permit sees `Aborted` on drop and decrements `closing`. If the drop comes
         // before the increment below, the count is only briefly wrong.
-        if !entry.mark_aborted(self.now()) {
+        let was_aborted = entry.mark_aborted(self.now());
+        if !was_aborted {
             self.closing.fetch_add(1, Release);
         }
         entry.abort();
@@ -293,7 +323,7 @@ impl Permit {
         self.limiter.counts()
     }
 
-    /// The [`Limiter::address_key`] that it counts against, if that has a limit.
+    /// The [`Limiter::address_key`] that this permit counts against, or `None` if no per-address limit applies.
     pub(crate) fn address(&self) -> Option<IpAddr> {
         self.address
     }
@@ -325,8 +355,9 @@ impl Drop for Permit {
         if let Some(budget) = &limiter.budget {
             budget.add_permits(1);
         }
-        // Mark it, so that a concurrent abort does not leave `closing` incremented forever.
-        if entry.mark_aborted(limiter.now()) {
+        // Mark the entry, so that a concurrent abort does not leave `closing` incremented forever.
+        let was_aborted = entry.mark_aborted(limiter.now());
+        if was_aborted {
             limiter.closing.fetch_sub(1, Release);
             limiter.closed.notify_waiters();
         }

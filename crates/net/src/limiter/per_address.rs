@@ -41,6 +41,7 @@ impl PerAddress {
         Ok(Some(address))
     }
 
+    /// Uncounts a connection, given the key that [`PerAddress::take`] returned for it.
     pub(super) fn release(&self, address: Option<IpAddr>) {
         let Some(address) = address else { return };
         let mut taken = self.taken[shard(address)].lock();
@@ -61,7 +62,7 @@ impl PerAddress {
 fn shard(address: IpAddr) -> usize {
     let last = match address {
         IpAddr::V4(v4) => v4.octets()[3],
-        // The last byte of the /64 prefix. The rest of the key is zero.
+        // The key is a /64 prefix, so this is its last byte that can be nonzero.
         IpAddr::V6(v6) => v6.octets()[7],
     };
     usize::from(last) % SHARDS
@@ -72,8 +73,9 @@ fn shard(address: IpAddr) -> usize {
 pub(super) fn limit_key(address: IpAddr) -> Option<IpAddr> {
     let is_internal = match address.to_canonical() {
         IpAddr::V4(v4) => {
-            let carrier = v4.octets()[0] == 100 && v4.octets()[1] & 0xc0 == 64; // RFC 6598
-            v4.is_loopback() || v4.is_private() || v4.is_link_local() || carrier
+            // Carrier-grade NAT uses 100.64.0.0/10 (RFC 6598).
+            let is_carrier_nat = v4.octets()[0] == 100 && v4.octets()[1] & 0xc0 == 64;
+            v4.is_loopback() || v4.is_private() || v4.is_link_local() || is_carrier_nat
         }
         IpAddr::V6(v6) => v6.is_loopback() || v6.is_unique_local() || v6.is_unicast_link_local(),
     };

@@ -1,5 +1,7 @@
 //! The TCP connections of tunnels and peer links, which many streams share. Socket options are best effort, and most
 //! exist only on Linux.
+//!
+//! `options` sets congestion control and retransmission, and `send_queue` keeps the kernel's send queue short.
 
 mod options;
 mod send_queue;

@@ -5,7 +5,8 @@ use std::time::Duration;
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-/// Applies `tunnel.congestion_control` to an established connection. Before that, a route's own would override it.
+/// Applies `tunnel.congestion_control` to a connection. Call it once the connection is established, since the algorithm
+/// configured for its route would override an earlier choice.
 ///
 /// Loss-based algorithms take random loss for congestion, and all streams of the connection share one window. `auto`
 /// leaves loopback alone, where pacing only costs time.
@@ -46,7 +47,7 @@ pub fn congestion_control(socket: &TcpStream) -> Option<String> {
 pub fn outlast(socket: &TcpStream, outage: Duration) {
     let options = SockRef::from(socket);
     let _ = options.set_keepalive(false);
-    // Without the user timeout, more frequent retransmissions would use up their number sooner.
+    // More frequent retransmissions would reach the kernel's retry limit sooner, so they need the user timeout.
     #[cfg(target_os = "linux")]
     if options.set_tcp_user_timeout(Some(outage)).is_ok() {
         let _ = nix::sys::socket::setsockopt(socket, linux::MaxRto, &linux::MAX_RTO_MS);
@@ -58,10 +59,10 @@ mod linux {
     use nix::libc;
     use nix::sys::socket::sockopt::SetUsize;
 
-    /// The retransmission timeout otherwise doubles up to two minutes, so the pause after an outage can be as long as the
-    /// outage. A lower cap would retransmit needlessly on lines with deep buffers.
+    /// The cap on the retransmission timeout, which otherwise doubles up to two minutes, so that the pause after an
+    /// outage can be as long as the outage. A lower cap would retransmit needlessly on lines with deep buffers.
     pub(super) const MAX_RTO_MS: usize = 4_000;
-    /// Since Linux 6.15.
+    /// The socket option for that cap, which Linux has had since 6.15.
     const TCP_RTO_MAX_MS: libc::c_int = 44;
 
     #[derive(Clone)]

@@ -17,16 +17,17 @@ use crate::socket::{MAX_UNSENT, set_max_unsent};
 
 /// A quantum is what the connection sends in this time. Up to two are queued.
 const QUANTUM_TIME: Duration = Duration::from_millis(10);
-/// With less, TLS and HTTP/2 framing would exceed 2 %.
+/// The smallest quantum, in bytes. With a smaller one, TLS and HTTP/2 framing would exceed 2%.
 const MIN_QUANTUM: usize = 2 << 10;
-/// A queue that runs dry sends short segments. BBR counts those as full, and then overruns a slow line by half.
+/// The lowest `TCP_NOTSENT_LOWAT` mark, in bytes. A queue that runs dry sends short segments. BBR counts those as full,
+/// and then overruns a slow line by half.
 const MIN_MARK: usize = 12 << 10;
 /// The send rate is measured over at least this time.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The quantum of a connection so fast that [`MAX_UNSENT`] alone keeps its queue short.
 const UNLIMITED: usize = usize::MAX;
 
-/// Wraps a TCP connection, or TLS on one.
+/// A TCP connection, or TLS on one, whose writes are limited so that its send queue stays short.
 pub struct ShortQueue<I> {
     io: I,
     socket: fn(&I) -> Option<&TcpStream>,
@@ -49,21 +50,28 @@ impl Rate {
         Rate { quantum, began, bytes: 0, blocked: Duration::ZERO, blocked_since: None }
     }
 
-    /// The quantum grows at once. It shrinks only if the line set the rate, and not the application.
+    /// Adapts the quantum to the measured rate. It grows at once. It shrinks only if writes were blocked for half of
+    /// the interval, which shows that the line set the rate, and not the application.
     fn update(&mut self, now: Instant) {
-        self.blocked += self.blocked_since.take().map_or(Duration::ZERO, |since| now - since);
+        if let Some(since) = self.blocked_since.take() {
+            self.blocked += now - since;
+        }
+
         let elapsed = now - self.began;
         let measured = (self.bytes as f64 * QUANTUM_TIME.div_duration_f64(elapsed.max(INTERVAL))) as usize;
         let measured = if measured >= MAX_UNSENT as usize { UNLIMITED } else { measured.max(MIN_QUANTUM) };
         self.quantum = self.quantum.max(measured);
+
         if elapsed >= INTERVAL {
-            *self = Rate::new(if self.blocked >= elapsed / 2 { measured } else { self.quantum }, now);
+            let is_line_limited = self.blocked >= elapsed / 2;
+            let quantum = if is_line_limited { measured } else { self.quantum };
+            *self = Rate::new(quantum, now);
         }
     }
 }
 
 impl<I: AsyncWrite + Unpin> ShortQueue<I> {
-    /// `socket` finds the TCP connection below `io`.
+    /// Wraps `io`. The function `socket` finds the TCP connection below it.
     pub fn new(io: I, socket: fn(&I) -> Option<&TcpStream>) -> Self {
         let queue =
             ShortQueue { io, socket, credit: MIN_QUANTUM, rate: Rate::new(MIN_QUANTUM, Instant::now()) };
@@ -71,21 +79,20 @@ impl<I: AsyncWrite + Unpin> ShortQueue<I> {
         queue
     }
 
-    /// The TCP connection.
+    /// The TCP connection below the wrapped stream, if there is one.
     pub fn socket(&self) -> Option<&TcpStream> {
         (self.socket)(&self.io)
     }
 
-    /// A socket is writable below half its mark.
+    /// Sets `TCP_NOTSENT_LOWAT` to two quanta, because a socket is writable only below half its mark.
     fn set_mark(&self) {
         if let Some(socket) = self.socket() {
-            set_max_unsent(
-                socket,
-                self.rate.quantum.saturating_mul(2).clamp(MIN_MARK, MAX_UNSENT as usize) as u32,
-            );
+            let mark = self.rate.quantum.saturating_mul(2).clamp(MIN_MARK, MAX_UNSENT as usize);
+            set_max_unsent(socket, mark as u32);
         }
     }
 
+    /// Writes at most one quantum of `data`. If the credit is used up, it first waits for the queue to drain.
     fn poll_quantum(&mut self, cx: &mut Context<'_>, data: &[IoSlice<'_>]) -> Poll<Result<usize>> {
         if self.credit == 0 {
             ready!(Pin::new(&mut self.io).poll_flush(cx))?;
@@ -95,6 +102,7 @@ impl<I: AsyncWrite + Unpin> ShortQueue<I> {
             }
             self.credit = self.rate.quantum;
         }
+
         let mut slices = [IoSlice::new(&[]); 4];
         let mut left = self.rate.quantum;
         let mut count = 0;
@@ -144,6 +152,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for ShortQueue<I> {
             self.rate.blocked_since.get_or_insert_with(Instant::now);
             return Poll::Pending;
         };
+
         self.credit = self.credit.saturating_sub(written);
         self.rate.bytes = self.rate.bytes.saturating_add(written);
         if self.credit == 0 || self.rate.blocked_since.is_some() {

@@ -20,9 +20,10 @@ const TLS_HANDSHAKE: u8 = 22;
 /// A TCP stream, with or without TLS.
 #[derive(Debug)]
 pub enum Io {
-    /// Plaintext.
+    /// A plaintext stream.
     Plain(TcpStream),
-    /// Boxed, or its kilobyte of state would be part of every future that holds a connection, even a plaintext one.
+    /// A TLS stream. It is boxed, or its kilobyte of state would be part of every future that holds a connection, even
+    /// a plaintext one.
     Tls(Box<Batched<TlsStream<TcpStream>>>),
 }
 
@@ -47,14 +48,14 @@ pub async fn first_byte(stream: &TcpStream, within: Duration) -> io::Result<u8> 
 pub async fn accept(acceptor: Option<&ServerAcceptor>, stream: TcpStream, limit: Duration) -> io::Result<Io> {
     let Some(acceptor) = acceptor else { return Ok(Io::Plain(stream)) };
     let timed_out = || io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out");
-    // Boxed: the handshake future is larger than the state of an established connection.
+    // The handshake's future is boxed because it is larger than the state of an established connection.
     timeout(limit, Box::pin(handshake(acceptor, stream))).await.map_err(|_| timed_out())?
 }
 
 async fn handshake(acceptor: &ServerAcceptor, mut stream: TcpStream) -> io::Result<Io> {
     let mut first = [0];
     if stream.peek(&mut first).await? == 1 && first[0] != TLS_HANDSHAKE {
-        // The same response as Go's net/http, for users who type http:// instead of https://.
+        // Go's net/http sends the same response, for users who type http:// instead of https://.
         let response = "HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
                      Client sent an HTTP request to an HTTPS server.\n";
         stream.write_all(response.as_bytes()).await?;
@@ -74,6 +75,7 @@ impl Io {
     }
 }
 
+/// Evaluates `$poll` with `$io` bound to the pinned stream, whichever variant of [`Io`] holds it.
 macro_rules! each {
     ($self:ident, $io:ident => $poll:expr) => {
         match $self.get_mut() {

@@ -19,8 +19,8 @@ pub(super) fn use_ring(provider: &mut CryptoProvider) {
     }
 }
 
-/// ring uses VAES with AVX2, and AWS-LC only with AVX-512. On a processor that has VAES without AVX-512, such as AMD Zen 3,
-/// ring is almost twice as fast.
+/// Whether ring's AES-GCM is the faster one on this processor. ring uses VAES with AVX2, and AWS-LC only with AVX-512.
+/// On a processor that has VAES without AVX-512, such as AMD Zen 3, ring is almost twice as fast.
 pub(super) fn is_ring_faster() -> bool {
     let has_vaes = is_x86_feature_detected!("vaes")
         && is_x86_feature_detected!("vpclmulqdq")
@@ -30,8 +30,8 @@ pub(super) fn is_ring_faster() -> bool {
     has_vaes && !has_avx512
 }
 
-/// Reads `OPENSSL_ia32cap` as AWS-LC does. Its second word replaces the extended features, or after `~` masks them, or after
-/// `|` adds to them.
+/// Whether a value of `OPENSSL_ia32cap` hides AVX-512 from AWS-LC. Its second word replaces the extended features, or
+/// after `~` masks them, or after `|` adds to them.
 fn hides_avx512(setting: &str) -> bool {
     let Some((_, word)) = setting.split_once(':') else { return false };
     let number = word.trim_start_matches(['~', '|']);

@@ -24,7 +24,8 @@ impl LoadedCertFiles {
     /// # Errors
     /// If a file is missing or is not PEM, or a key does not match its certificate.
     pub fn load(paths: Vec<(PathBuf, PathBuf)>) -> Result<LoadedCertFiles, TlsError> {
-        CertFiles::load(paths).map(|(files, certs)| LoadedCertFiles(files, certs))
+        let (files, certs) = CertFiles::load(paths)?;
+        Ok(LoadedCertFiles(files, certs))
     }
 }
 

@@ -24,7 +24,7 @@ pub const ACME_TLS_ALPN: &[u8] = b"acme-tls/1";
 pub(super) struct CertStore {
     pub(super) files: ArcSwap<CertSet>,
     pub(super) managed: RwLock<CertIndex>,
-    /// Served only to validations of `tls-alpn-01`.
+    /// The certificates that are served only to `tls-alpn-01` validations.
     pub(super) challenges: RwLock<CertIndex>,
 }
 
@@ -46,15 +46,21 @@ impl CertStore {
     /// any valid one for the name. `server_name` is lowercase, as rustls provides it.
     pub(super) fn select(&self, server_name: Option<&str>) -> Option<Arc<CertifiedKey>> {
         let files = self.files.load();
-        let by_name = |name: &str| {
-            let managed = self.managed.read();
-            let mut all = files.index.matching(name).chain(managed.matching(name));
-            let first = all.next()?;
-            // Most names have one certificate, which then needs no parsing.
-            let valid = all.find(|other| is_expired(first) && !is_expired(other));
-            Some(valid.unwrap_or(first).clone())
-        };
-        server_name.and_then(by_name).or_else(|| files.all.first().cloned())
+        if let Some(name) = server_name
+            && let Some(cert) = self.select_by_name(&files, name)
+        {
+            return Some(cert);
+        }
+        files.all.first().cloned()
+    }
+
+    fn select_by_name(&self, files: &CertSet, name: &str) -> Option<Arc<CertifiedKey>> {
+        let managed = self.managed.read();
+        let mut matching = files.index.matching(name).chain(managed.matching(name));
+        let first = matching.next()?;
+        // Most names have one certificate, which then needs no parsing.
+        let valid = matching.find(|other| is_expired(first) && !is_expired(other));
+        Some(valid.unwrap_or(first).clone())
     }
 }
 
@@ -77,7 +83,7 @@ impl ResolvesServerCert for CertStore {
 #[derive(Debug, Default)]
 pub(super) struct CertIndex {
     exact: HashMap<String, Arc<CertifiedKey>>,
-    /// Keyed by the parent domain: `example.com` for `*.example.com`.
+    /// Wildcard certificates, keyed by the parent domain: `example.com` for `*.example.com`.
     wildcard: HashMap<String, Arc<CertifiedKey>>,
 }
 
@@ -115,12 +121,12 @@ fn is_expired(chain: &CertifiedKey) -> bool {
 #[derive(Debug)]
 pub(super) struct CertSet {
     pub(super) index: CertIndex,
-    /// The first is the default, for clients that send no name or one that does not match.
+    /// All certificates. The first is the default, for clients that send no name or one that does not match.
     pub(super) all: Vec<Arc<CertifiedKey>>,
 }
 
 impl CertSet {
-    /// If several certificates have the same name, the first is served.
+    /// Indexes the certificates. If several have the same name, the first is served.
     pub(super) fn new(all: Vec<Arc<CertifiedKey>>) -> CertSet {
         let mut index = CertIndex::default();
         for cert in all.iter().rev() {

@@ -56,7 +56,7 @@ impl ClientTlsConfig {
     }
 }
 
-/// A loaded client TLS configuration. Cheap to clone.
+/// A loaded client TLS configuration, which is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ClientTls {
     /// The rustls configuration.
@@ -95,10 +95,10 @@ impl ClientTls {
         Ok(ClientTls { config: Arc::new(builder.with_no_client_auth()), server_name: None })
     }
 
-    /// A configuration without roots, for a client that needs one but only uses plain HTTP. Reads no files.
+    /// Builds a configuration without roots, for a client that needs one but only uses plain HTTP. It reads no files.
     ///
     /// # Errors
-    /// Never in practice: the protocol versions are rustls's defaults.
+    /// This never fails in practice, since the protocol versions are rustls's defaults.
     pub fn untrusting() -> Result<ClientTls, TlsError> {
         let builder =
             ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
@@ -107,6 +107,7 @@ impl ClientTls {
     }
 }
 
+/// Starts a configuration with its server verifier. `roots` is not called with `insecure_skip_verify`.
 fn builder(
     config: &ClientTlsConfig,
     roots: impl FnOnce() -> Result<TrustedRoots, TlsError>,

@@ -25,6 +25,7 @@ use super::reload::FileWatcher;
 pub(super) struct LiveClientVerifier {
     path: PathBuf,
     watcher: Mutex<FileWatcher>,
+    /// The version loaded at startup, which heads the list of later ones.
     first: Version,
     /// The number of times that the file has changed.
     generation: AtomicU64,
@@ -81,7 +82,7 @@ impl ClientCas {
         self.verify_at(chain, SystemTime::now())
     }
 
-    /// Like [`ClientCas::verify`], as of `time`.
+    /// Verifies a chain like [`ClientCas::verify`], but as of `time`.
     ///
     /// # Errors
     /// If the chain is not trusted, not valid at that time, or not meant for client authentication.
@@ -92,7 +93,7 @@ impl ClientCas {
         self.0.verify(leaf, intermediates, time).map(|_| ())
     }
 
-    /// Whether both hold the same certificates, and so trust the same chains.
+    /// Whether this file and `other` hold the same certificates, and so trust the same chains.
     pub fn has_same_certificates(&self, other: &ClientCas) -> bool {
         self.0.pins.0 == other.0.pins.0
     }
@@ -111,7 +112,7 @@ impl LiveClientVerifier {
         match watcher.reload_if_changed(|| Version::read(&self.path)) {
             None => false,
             Some(Ok(version)) => {
-                // Cannot fail: versions are appended only under the watcher's lock.
+                // This cannot fail, because versions are appended only under the watcher's lock.
                 let _ = self.newest().next.set(Box::new(version));
                 self.generation.fetch_add(1, Release);
                 info!(%path, "client CA certificates renewed");

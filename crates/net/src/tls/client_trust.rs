@@ -18,14 +18,15 @@ use super::server::{ServerAcceptor, ServerTls};
 pub struct VerifiedClient {
     verifier: Arc<LiveClientVerifier>,
     chain: Vec<CertificateDer<'static>>,
-    /// The time of the handshake. A connection outlives its certificate, also if the file changes.
+    /// The time of the handshake. The chain is rechecked as of this time, so that a connection outlives its certificate
+    /// even if the file changes.
     at: UnixTime,
     /// The latest generation of the file that is known to admit the chain.
     trusted_in: AtomicU64,
 }
 
 impl ServerAcceptor {
-    /// The client of a connection that was just accepted. `None` without `client_cas`.
+    /// Returns the client of a connection that was just accepted, or `None` if the port has no `client_cas`.
     pub fn client(&self, io: &Io) -> Option<VerifiedClient> {
         let Io::Tls(tls) = io else { return None };
         VerifiedClient::new(self.clients.clone()?, tls.get_ref().1)
@@ -33,7 +34,8 @@ impl ServerAcceptor {
 }
 
 impl ServerTls {
-    /// The client of a connection that was just accepted with [`ServerTls::config`]. `None` without `client_cas`.
+    /// Returns the client of a connection that was just accepted with [`ServerTls::config`], or `None` if the port has
+    /// no `client_cas`.
     pub fn client(&self, connection: &ServerConnection) -> Option<VerifiedClient> {
         VerifiedClient::new(self.clients.clone()?, connection)
     }
@@ -55,8 +57,8 @@ impl VerifiedClient {
         if self.trusted_in.load(Relaxed) == generation {
             return true;
         }
-        let verifies = |(leaf, rest)| self.verifier.verify_client_cert(leaf, rest, self.at).is_ok();
-        let is_trusted = self.chain.split_first().is_some_and(verifies);
+        let Some((leaf, intermediates)) = self.chain.split_first() else { return false };
+        let is_trusted = self.verifier.verify_client_cert(leaf, intermediates, self.at).is_ok();
         if is_trusted {
             self.trusted_in.store(generation, Relaxed);
         }

@@ -23,13 +23,15 @@ pub fn provider() -> Arc<CryptoProvider> {
     if super::aes::is_ring_faster() {
         super::aes::use_ring(&mut provider);
     }
-    // A client sends a key share for its first group, and P-384 takes several times the CPU time of X25519.
+    // P-384 goes last: a client sends a key share for its first group, and P-384 takes several times the CPU time of
+    // X25519.
     provider.kx_groups.sort_by_key(|group| group.name() == secp384r1);
     Arc::new(provider)
 }
 
-/// For a client that does not [prefer P-384](prefers_p384). A rustls server selects that curve whenever a client without
-/// post-quantum groups lists it, which costs most such clients a HelloRetryRequest (RFC 8446, section 4.1.4).
+/// Returns the provider for a client that does not [prefer P-384](prefers_p384). A rustls server selects that curve
+/// whenever a client without post-quantum groups lists it, which costs most such clients a HelloRetryRequest (RFC 8446,
+/// section 4.1.4).
 pub(super) fn provider_without_p384() -> Arc<CryptoProvider> {
     let mut provider = Arc::unwrap_or_clone(provider());
     provider.kx_groups.retain(|group| group.name() != secp384r1);
@@ -41,7 +43,7 @@ pub(super) fn prefers_p384(groups: &[NamedGroup]) -> bool {
     groups.iter().find(|group| matches!(group, X25519 | secp256r1 | secp384r1)) == Some(&secp384r1)
 }
 
-/// Random session ticket keys, which rotate every six hours and never leave the process.
+/// Creates random session ticket keys, which rotate every six hours and never leave the process.
 pub(super) fn ticketer() -> Result<Arc<dyn ProducesTickets>, rustls::Error> {
     native::Ticketer::new()
 }

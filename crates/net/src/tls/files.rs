@@ -31,9 +31,9 @@ pub enum TlsError {
     /// A file is missing or invalid.
     #[error("{}: {message}", path.display())]
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The reason.
+        /// What is wrong with the file.
         message: String,
     },
     /// rustls rejected the certificate or the key.
@@ -53,6 +53,7 @@ pub(super) fn certified_key(cert: &Path, key: &Path) -> Result<CertifiedKey, Tls
     let unsupported = "unsupported private key; use RSA of 2048 bits or more, P-256, P-384 or Ed25519";
     let signer = provider().key_provider.load_private_key(private_key(key)?);
     let signer = signer.map_err(|_| TlsError::file(key, unsupported))?;
+
     // `CertifiedKey::keys_match` would refuse a version 1 certificate.
     let leaf =
         Fields::parse(&chain[0]).ok_or_else(|| TlsError::file(cert, "not a valid X.509 certificate"))?;
@@ -92,7 +93,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
     let text = read_pem(path).map_err(|e| TlsError::file(path, e))?;
-    // The parser's own errors quote lines of the file.
+    // The parser's own errors are replaced, because they quote lines of the file, which is secret.
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|e| {
         let message = match e {
             _ if text.contains("ENCRYPTED") => {

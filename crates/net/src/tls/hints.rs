@@ -17,6 +17,7 @@ impl fmt::Debug for Rejected {
     }
 }
 
+/// Builds a certificate error that displays as `message`.
 pub(super) fn rejected(message: impl Into<String>) -> Error {
     CertificateError::Other(OtherError(Arc::new(Rejected(message.into())))).into()
 }
@@ -62,9 +63,15 @@ pub fn describe(error: &(dyn std::error::Error + 'static)) -> String {
             Some(certificate) => (cause.to_string(), remedy(certificate)),
             None => (cause.to_string(), ""),
         };
-        if !text.contains(&message) {
-            text.extend([if text.is_empty() { "" } else { ": " }, &message, remedy]);
+        // Many errors repeat the message of their source.
+        if text.contains(&message) {
+            continue;
         }
+        if !text.is_empty() {
+            text.push_str(": ");
+        }
+        text.push_str(&message);
+        text.push_str(remedy);
     }
     text
 }

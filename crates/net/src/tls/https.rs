@@ -41,7 +41,7 @@ pub struct LiveConnector {
 }
 
 impl LiveConnector {
-    /// See [`ClientTls::connector`] for `http2`.
+    /// Creates a connector that offers HTTP/2 only if `http2` is set, as in [`ClientTls::connector`].
     pub fn new(tls: LiveClientTls, http2: bool) -> LiveConnector {
         LiveConnector { tls: Arc::new(tls), http2 }
     }
@@ -52,7 +52,7 @@ impl Service<Uri> for LiveConnector {
     type Error = <Connector as Service<Uri>>::Error;
     type Future = <Connector as Service<Uri>>::Future;
 
-    /// Always ready, like hyper's TCP connector.
+    /// Reports that the connector is always ready, like hyper's TCP connector.
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
         Poll::Ready(Ok(()))
     }

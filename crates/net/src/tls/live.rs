@@ -22,7 +22,7 @@ impl LiveClientTls {
     /// Loads the files.
     ///
     /// # Errors
-    /// As [`ClientTls::load`].
+    /// If a file is missing or is not PEM, or the key does not match the certificate.
     pub fn load(config: &ClientTlsConfig) -> Result<LiveClientTls, TlsError> {
         LiveClientTls::load_with(ClientTls::load, config)
     }

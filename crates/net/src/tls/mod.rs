@@ -1,5 +1,13 @@
 //! TLS with rustls, configured from PEM files: [`ClientTls`] for outbound connections, and [`ServerTls`] with
 //! [`accept`] for listening ports.
+//!
+//! - For a port, start in `server`. `accept` runs the handshake. `cert_store` selects a certificate, from `cert_files`
+//!   or from ACME. `client_auth` and `optional_client_auth` verify clients, and `resumption` issues their tickets.
+//! - For an outbound connection, start in `client`. `verifier` checks the server, `live` follows renewed files, and
+//!   `https` adapts both to hyper.
+//! - `client_trust` and `server_trust` recheck open connections after a CA file has changed.
+//! - Both sides share `files` and `reload` for PEM files, `pinned` and `x509` for pinned certificates, `hints` for
+//!   error messages, `crypto` and `aes` for the choice of library, and `records` for the sizes of reads and writes.
 
 mod accept;
 #[cfg(all(aws_lc, target_arch = "x86_64"))]

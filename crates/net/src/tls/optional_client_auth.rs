@@ -23,7 +23,8 @@ impl ClientCertVerifier for ProofOfPossession {
         false
     }
 
-    /// Empty, which lets the client send any certificate (RFC 5246, section 7.4.4). The CAs depend on the request.
+    /// Names no CA, which lets the client send any certificate (RFC 5246, section 7.4.4). The CAs depend on the
+    /// request.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

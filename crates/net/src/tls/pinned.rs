@@ -26,7 +26,9 @@ pub(super) struct Pinned<'a> {
 
 impl Pins {
     pub(super) fn find<'a>(&self, der: &'a CertificateDer<'a>) -> Option<Pinned<'a>> {
-        self.0.iter().find(|pin| pin.as_ref() == der.as_ref())?;
+        if !self.0.iter().any(|pin| pin.as_ref() == der.as_ref()) {
+            return None;
+        }
         Some(Pinned { der, fields: Fields::parse(der)? })
     }
 }
@@ -40,24 +42,27 @@ impl Pinned<'_> {
         }
     }
 
-    /// The common name counts only without subject alternative names (RFC 6125, section 6.4.4).
+    /// Checks that the certificate is for `name`. The common name counts only if there are no subject alternative names
+    /// (RFC 6125, section 6.4.4).
     pub(super) fn verify_name(&self, name: &ServerName<'_>) -> Result<(), Error> {
         if self.fields.has_alt_names {
             return verify_server_name(&ParsedCertificate::try_from(self.der)?, name);
         }
+
         let host = name.to_str();
         let common_name = self.fields.common_name.unwrap_or_default();
+        // A wildcard matches exactly one label, so only the parent domains are compared.
         let (host, pattern) = match (name, common_name.strip_prefix("*."), host.split_once('.')) {
             (ServerName::DnsName(_), Some(domain), Some((_, parent))) => (parent, domain),
             _ => (&*host, common_name),
         };
-        match host.eq_ignore_ascii_case(pattern) {
-            true => Ok(()),
-            false => Err(rejected(format!(
-                "the certificate is for {common_name:?}, not {:?}; connect by that name, or set tls.server_name",
-                name.to_str()
-            ))),
+        if host.eq_ignore_ascii_case(pattern) {
+            return Ok(());
         }
+        Err(rejected(format!(
+            "the certificate is for {common_name:?}, not {:?}; connect by that name, or set tls.server_name",
+            name.to_str()
+        )))
     }
 
     pub(super) fn verify_tls12_signature(
@@ -71,11 +76,13 @@ impl Pinned<'_> {
             webpki::RawPublicKeyEntity::try_from(&public_key).map_err(|_| CertificateError::BadEncoding)?;
         // A TLS 1.2 scheme does not name the curve, so several algorithms may apply.
         let candidates = algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
-        candidates
+        let is_valid = candidates
             .flat_map(|(_, algorithms)| algorithms.iter())
-            .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok())
-            .then(HandshakeSignatureValid::assertion)
-            .ok_or_else(|| CertificateError::BadSignature.into())
+            .any(|algorithm| key.verify_signature(*algorithm, message, signed.signature()).is_ok());
+        if !is_valid {
+            return Err(CertificateError::BadSignature.into());
+        }
+        Ok(HandshakeSignatureValid::assertion())
     }
 
     pub(super) fn verify_tls13_signature(

@@ -22,7 +22,8 @@ const MAX_READ: usize = 128 << 10;
 const MAX_WRITE: usize = (64 << 10) - 256;
 
 thread_local! {
-    /// Holds ciphertext only during a call, so all connections of a thread share it, and it stays in the CPU cache.
+    /// The read buffer. It holds ciphertext only during a call, so all connections of a thread share it, and it stays
+    /// in the CPU cache.
     static CIPHERTEXT: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
@@ -149,6 +150,7 @@ impl<S: TlsStream> AsyncRead for Batched<S> {
         if out.remaining() < MIN_READ {
             return Pin::new(&mut self.stream).poll_read(cx, out);
         }
+
         let filled = out.filled().len();
         // The buffer is taken out, because the transport may be TLS too.
         let mut space = CIPHERTEXT.take();
@@ -157,6 +159,7 @@ impl<S: TlsStream> AsyncRead for Batched<S> {
         }
         let polled = self.poll_batch(cx, out, &mut space);
         CIPHERTEXT.set(space);
+
         if out.filled().len() > filled {
             if let Poll::Ready(Err(error)) = polled {
                 self.deferred = Some(error);

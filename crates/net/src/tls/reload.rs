@@ -39,8 +39,10 @@ impl FileWatcher {
             .collect()
     }
 
-    /// Calls `read` if a file has changed. A failed read is retried on every call, because a fix such as `chmod` does
-    /// not change the content, but the same error is returned only once.
+    /// Calls `read` if a file has changed, and returns its result. Returns `None` if there is nothing new to report.
+    ///
+    /// A failed read is retried on every call, because a fix such as `chmod` does not change the content, but the same
+    /// error is returned only once.
     pub(super) fn reload_if_changed<T>(
         &mut self,
         read: impl FnOnce() -> Result<T, TlsError>,
@@ -51,14 +53,22 @@ impl FileWatcher {
             self.reported_error = None;
             return None;
         }
-        let result = read();
-        let error = result.as_ref().err().map(ToString::to_string);
-        let already_reported = error.is_some() && error == self.reported_error;
-        if error.is_none() {
-            self.fingerprints = current;
+
+        match read() {
+            Ok(value) => {
+                self.fingerprints = current;
+                self.reported_error = None;
+                Some(Ok(value))
+            }
+            Err(error) => {
+                let message = error.to_string();
+                if self.reported_error.as_ref() == Some(&message) {
+                    return None;
+                }
+                self.reported_error = Some(message);
+                Some(Err(error))
+            }
         }
-        self.reported_error = error;
-        (!already_reported).then_some(result)
     }
 }
 

@@ -64,11 +64,11 @@ impl ServerTlsConfig {
     }
 }
 
-/// The loaded TLS state of a port. Cheap to clone.
+/// The loaded TLS state of a port, which is cheap to clone.
 #[derive(Debug, Clone)]
 pub struct ServerTls {
     store: Arc<CertStore>,
-    /// Locked while the certificates from files change.
+    /// The certificate files. The lock is held while their certificates in `store` change.
     files: Arc<Mutex<CertFiles>>,
     /// Whether certificates are added at run time, by ACME.
     is_managed: bool,
@@ -76,18 +76,20 @@ pub struct ServerTls {
     optional_certs: Arc<OptionalCerts>,
 }
 
+/// The setting of [`ServerTls::request_client_certs`], which a port's acceptors share.
 #[derive(Debug, Default)]
 struct OptionalCerts {
     is_requested: AtomicBool,
+    /// The number of times that it was set. A session is resumed only in the generation in which it began.
     generation: AtomicU64,
 }
 
-/// The acceptor of a port, which follows [`ServerTls::request_client_certs`]. Cheap to clone.
+/// The acceptor of a port, which follows [`ServerTls::request_client_certs`]. It is cheap to clone.
 #[derive(Clone)]
 pub struct ServerAcceptor {
-    /// For handshakes that request no certificate.
+    /// The configuration for handshakes that request no certificate.
     pub(super) anonymous: Arc<ServerConfig>,
-    /// The same for a client that prefers P-384.
+    /// The variant of `anonymous` for a client that prefers P-384.
     anonymous_p384: Arc<ServerConfig>,
     sessions: Arc<ClientSessions>,
     pub(super) clients: Option<Arc<LiveClientVerifier>>,
@@ -111,10 +113,10 @@ impl ServerAcceptor {
         if self.clients.is_none() && !self.optional_certs.is_requested.load(Relaxed) {
             return Ok(base.clone());
         }
-        let generation = self
-            .clients
-            .as_ref()
-            .map_or(self.optional_certs.generation.load(Relaxed), |clients| clients.generation());
+        let generation = match &self.clients {
+            Some(clients) => clients.generation(),
+            None => self.optional_certs.generation.load(Relaxed),
+        };
         self.sessions.config(base, generation).map(Arc::new)
     }
 
@@ -133,8 +135,8 @@ impl ServerTls {
         ServerTls::load_all(config, Vec::new(), false)
     }
 
-    /// Like [`ServerTls::load`], with `more` pairs of certificate and key files. If `is_managed`, the port has TLS even
-    /// without a file, and accepts `tls-alpn-01` validations.
+    /// Loads the files like [`ServerTls::load`], and `more` pairs of certificate and key files. If `is_managed`, the
+    /// port has TLS even without a file, and accepts `tls-alpn-01` validations.
     ///
     /// # Errors
     /// See [`ServerTls::load`].
@@ -161,7 +163,7 @@ impl ServerTls {
     /// Builds a rustls configuration for long-lived connections, without ALPN protocols or resumption.
     ///
     /// # Errors
-    /// Never in practice: the protocol versions are rustls's defaults.
+    /// This never fails in practice, since the protocol versions are rustls's defaults.
     pub fn config(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let builder =
             ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions()?;
@@ -181,8 +183,10 @@ impl ServerTls {
     pub fn acceptor(&self, protocols: &[&str]) -> Result<ServerAcceptor, TlsError> {
         let mut alpn: Vec<_> = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
         // With any protocol in the list, rustls rejects the clients that offer only others.
-        let validates = self.is_managed && !protocols.is_empty();
-        alpn.extend(validates.then(|| ACME_TLS_ALPN.to_vec()));
+        if self.is_managed && !protocols.is_empty() {
+            alpn.push(ACME_TLS_ALPN.to_vec());
+        }
+
         let ticketer = ticketer()?;
         let anonymous = |provider| {
             let builder =
@@ -206,8 +210,8 @@ impl ServerTls {
     }
 
     /// Sets whether new handshakes of a [`ServerAcceptor`] request an optional client certificate. They check only that
-    /// the client holds its key. Their earlier sessions end, since the rules may now want another certificate. Has no effect
-    /// with `client_cas`.
+    /// the client holds its key. Earlier sessions can no longer be resumed, since the rules may want another
+    /// certificate. This has no effect on a port with `client_cas`.
     pub fn request_client_certs(&self, on: bool) {
         self.optional_certs.generation.fetch_add(1, Relaxed);
         self.optional_certs.is_requested.store(on, Relaxed);
@@ -263,11 +267,12 @@ impl ServerTls {
         self.clients.as_ref().is_some_and(|clients| clients.reload())
     }
 
-    /// Reloads changed files until `stop` is canceled. Invalid files are logged and ignored. Calls `on_client_cas` after
-    /// those have changed.
+    /// Reloads changed files until `stop` is canceled. Invalid files are logged and ignored. Calls `on_client_cas`
+    /// after the client CAs have changed.
     pub async fn watch(self, stop: CancellationToken, on_client_cas: impl Fn()) {
         while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
-            // There may be thousands of files. This fails only if the runtime is shutting down.
+            // There may be thousands of files, so a blocking task reads them. It fails only if the runtime is shutting
+            // down.
             let files = self.files.clone();
             let store = self.store.clone();
             let _ = tokio::task::spawn_blocking(move || files.lock().reload(&store)).await;

@@ -30,7 +30,8 @@ pub struct VerifiedServer {
     cas: Arc<RootCas>,
     chain: Vec<CertificateDer<'static>>,
     name: ServerName<'static>,
-    /// The time of the handshake. A connection outlives its certificate, also if the file changes.
+    /// The time of the handshake. The chain is rechecked as of this time, so that a connection outlives its certificate
+    /// even if the file changes.
     at: UnixTime,
 }
 

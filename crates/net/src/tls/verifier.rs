@@ -17,7 +17,8 @@ use super::hints::explain;
 use super::pinned::Pins;
 use super::provider;
 
-/// Loaded once: parsing them takes milliseconds, and an agent may have thousands of HTTPS listeners.
+/// The system's root certificates. They are loaded once, because parsing them takes milliseconds and an agent may have
+/// thousands of HTTPS listeners.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -29,7 +30,7 @@ static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
 pub(super) struct TrustedRoots {
     roots: Arc<RootCertStore>,
     pins: Pins,
-    /// Overrides the host, for clients that cannot set the server name themselves.
+    /// The name to verify instead of the host, for clients that cannot set the server name themselves.
     name: Option<ServerName<'static>>,
     algorithms: WebPkiSupportedAlgorithms,
 }

@@ -14,8 +14,9 @@ const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1D, 0x11];
 /// The fields of a version 1 or version 3 certificate that pinning needs.
 #[derive(Debug)]
 pub(super) struct Fields<'a> {
-    /// Unix time, in seconds.
+    /// The start of the validity period, as Unix time in seconds.
     pub(super) not_before: i64,
+    /// The end of the validity period, as Unix time in seconds.
     pub(super) not_after: i64,
     pub(super) common_name: Option<&'a str>,
     pub(super) has_alt_names: bool,
@@ -34,11 +35,12 @@ struct Element<'a> {
 impl<'a> Fields<'a> {
     pub(super) fn parse(der: &'a [u8]) -> Option<Fields<'a>> {
         let tbs = elements(elements(der).next()?.content).next().filter(|tbs| tbs.tag == SEQUENCE)?;
-        // Skips the serial number, the signature algorithm and the issuer.
+        // The version is optional. The serial number, the signature algorithm and the issuer are not needed.
         let mut fields = elements(tbs.content).skip_while(|field| field.tag == VERSION).skip(3);
         let validity = fields.next()?;
         let subject = fields.next()?;
         let public_key = fields.next()?;
+
         let mut validity = elements(validity.content).map(unix_time);
         let attributes = elements(subject.content).filter(|rdn| rdn.tag == SET).flat_map(children);
         let common_name = attributes.filter_map(|attribute| value_of(attribute, COMMON_NAME)).last();
@@ -57,13 +59,17 @@ impl<'a> Fields<'a> {
 /// The element after the object identifier in `SEQUENCE { oid, value }`, if the identifier is `oid`.
 fn value_of<'a>(pair: Element<'a>, oid: &[u8]) -> Option<Element<'a>> {
     let mut parts = children(pair);
-    (parts.next()?.content == oid).then(|| parts.next())?
+    if parts.next()?.content != oid {
+        return None;
+    }
+    parts.next()
 }
 
 fn children(element: Element<'_>) -> impl Iterator<Item = Element<'_>> {
     elements(element.content)
 }
 
+/// Iterates over consecutive DER elements, and stops at one that is truncated or has more than two length bytes.
 fn elements(mut der: &[u8]) -> impl Iterator<Item = Element<'_>> {
     std::iter::from_fn(move || {
         let (header, length) = match *der {
@@ -78,7 +84,7 @@ fn elements(mut der: &[u8]) -> impl Iterator<Item = Element<'_>> {
     })
 }
 
-/// `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ` (RFC 5280, section 4.1.2.5).
+/// Converts `YYMMDDHHMMSSZ` or `YYYYMMDDHHMMSSZ` to Unix time (RFC 5280, section 4.1.2.5).
 fn unix_time(time: Element<'_>) -> Option<i64> {
     let text = str::from_utf8(time.content).ok()?.strip_suffix('Z')?;
     let (year, rest) = text.split_at_checked(if time.tag == UTC_TIME { 2 } else { 4 })?;
@@ -108,7 +114,7 @@ mod tests {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(["a.example".to_owned()]).unwrap();
         params.distinguished_name.push(DnType::CommonName, "b.example");
-        // One UTCTime on a leap day, one GeneralizedTime.
+        // The first is encoded as a UTCTime on a leap day, and the second as a GeneralizedTime.
         params.not_before = date_time_ymd(2024, 2, 29);
         params.not_after = date_time_ymd(2101, 3, 1);
         let der = params.self_signed(&key).unwrap().der().to_vec();

@@ -61,7 +61,8 @@ impl Activity {
         self.is_open.load(Relaxed)
     }
 
-    /// Whether the flow has just been active, and is either waiting or more than one short exchange.
+    /// Whether the flow has just been active, and is also still opening, awaiting a reply, or older than one short
+    /// exchange.
     pub(super) fn is_in_use(&self) -> bool {
         let awaits_reply = !self.has_reply.load(Relaxed) && self.port_has_reply.load(Relaxed);
         let last = self.last();

@@ -4,7 +4,7 @@
 //! a port until their idle timeout.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -19,7 +19,7 @@ use crate::stats::{Counts, Reason};
 
 /// How long a refused client's datagrams are dropped, so that a flood is not evaluated and logged per datagram.
 const REFUSAL_BACKOFF: Duration = Duration::from_secs(1);
-/// Refused flows that are remembered. They hold no permit, so they cannot lock others out.
+/// The maximum number of refused flows to remember. They hold no permit, so they cannot lock others out.
 const MAX_REFUSED: usize = 10_000;
 /// Flows in use that one eviction may pass over, which bounds the work for a datagram of a flood.
 const MAX_SKIPPED: usize = 64;
@@ -35,23 +35,26 @@ pub struct FlowId {
 pub struct FlowTable<T> {
     limiter: Arc<Limiter>,
     flows: HashMap<FlowAddrs, Flow<T>>,
-    /// Every flow under `None`, and again under its address if that has a limit. Updated only by an eviction, so that a
-    /// datagram costs no reordering.
+    /// The eviction order. It lists every flow in the group `None`, and again under its address if that has a limit.
+    /// Only an eviction updates the times, so that a datagram costs no reordering.
     by_idle_time: BTreeMap<Position, FlowAddrs>,
     refused: HashSet<FlowAddrs>,
+    /// When each entry of `refused` expires, earliest first.
     refused_until: VecDeque<(Instant, FlowAddrs)>,
+    /// Whether any flow of this socket has had a reply.
     has_reply: Arc<AtomicBool>,
     next_serial: u64,
 }
 
-/// An address limit or `None`, the time of a datagram, and the flow's serial number.
+/// A key in the eviction order: the group, the time of a datagram, and the flow's serial number. The group is an
+/// address that has a limit, or `None` for the whole port.
 type Position = (Option<IpAddr>, Instant, u64);
 
 struct Flow<T> {
     value: T,
     serial: u64,
     activity: Arc<Activity>,
-    /// Its time in `by_idle_time`.
+    /// The time under which the flow is listed in `by_idle_time`.
     indexed: Instant,
     permit: Permit,
 }
@@ -101,18 +104,14 @@ impl<T> FlowTable<T> {
         }
         self.remove(&addrs);
         let client = addrs.client;
-        let entered = self.limiter.enter(client).or_else(|reason| {
-            let group = if reason == Reason::AddressShare { Limiter::address_key(client.ip()) } else { None };
-            let oldest = self.longest_idle(group).ok_or(reason)?;
-            if !may_evict() {
-                return Err(reason);
+        let permit = match self.enter_or_evict(client, may_evict) {
+            Ok(permit) => permit,
+            Err(reason) => {
+                self.limiter.counts().record(reason, &client.ip());
+                return None;
             }
-            self.remove(&oldest);
-            self.limiter.counts().record_silently(Reason::Evicted);
-            self.limiter.enter(client)
-        });
-        let permit =
-            entered.inspect_err(|reason| self.limiter.counts().record(*reason, &client.ip())).ok()?;
+        };
+
         let serial = self.next_serial;
         let activity = Arc::new(Activity::new(self.has_reply.clone()));
         self.next_serial += 1;
@@ -123,11 +122,34 @@ impl<T> FlowTable<T> {
         Some(&self.flows.entry(addrs).or_insert(flow).value)
     }
 
+    /// Gets a permit for `client`. At a limit, it evicts the longest idle flow under that limit if `may_evict` agrees.
+    fn enter_or_evict(
+        &mut self,
+        client: SocketAddr,
+        may_evict: impl FnOnce() -> bool,
+    ) -> Result<Permit, Reason> {
+        let reason = match self.limiter.enter(client) {
+            Ok(permit) => return Ok(permit),
+            Err(reason) => reason,
+        };
+        let group = if reason == Reason::AddressShare { Limiter::address_key(client.ip()) } else { None };
+        let oldest = self.longest_idle(group).ok_or(reason)?;
+        if !may_evict() {
+            return Err(reason);
+        }
+        self.remove(&oldest);
+        self.limiter.counts().record_silently(Reason::Evicted);
+        self.limiter.enter(client)
+    }
+
     /// Removes a flow that has ended, unless it was evicted before. If it never opened, its client must wait.
     pub fn ended(&mut self, FlowId { addrs, serial }: FlowId) {
         let Some(flow) = self.flows.get(&addrs).filter(|flow| flow.serial == serial) else { return };
-        if !flow.activity.is_open() && self.refused.len() < MAX_REFUSED && self.refused.insert(addrs) {
-            self.refused_until.push_back((Instant::now() + REFUSAL_BACKOFF, addrs));
+        if !flow.activity.is_open() && self.refused.len() < MAX_REFUSED {
+            let is_new = self.refused.insert(addrs);
+            if is_new {
+                self.refused_until.push_back((Instant::now() + REFUSAL_BACKOFF, addrs));
+            }
         }
         self.remove(&addrs);
     }
@@ -141,24 +163,29 @@ impl<T> FlowTable<T> {
     }
 
     fn remove(&mut self, addrs: &FlowAddrs) {
-        for position in self.flows.remove(addrs).iter().flat_map(Flow::positions) {
+        let Some(flow) = self.flows.remove(addrs) else { return };
+        for position in flow.positions() {
             self.by_idle_time.remove(&position);
         }
     }
 
-    /// The longest idle flow that is not in use, of one address or of all.
+    /// Returns the longest idle flow that is not in use, among those of the address `group`, or among all for `None`.
     fn longest_idle(&mut self, group: Option<IpAddr>) -> Option<FlowAddrs> {
         let earliest = self.by_idle_time.first_key_value()?.0.1;
         let mut start = Bound::Included((group, earliest, 0));
         let mut skipped = 0;
         // Each flow is reordered at most once, unless it gets datagrams meanwhile.
         for _ in 0..self.flows.len() + MAX_SKIPPED {
-            let next = self.by_idle_time.range((start, Bound::Unbounded)).next();
-            let (&position, &addrs) = next.filter(|(next, _)| next.0 == group && skipped < MAX_SKIPPED)?;
+            let (&position, &addrs) = self.by_idle_time.range((start, Bound::Unbounded)).next()?;
+            if position.0 != group || skipped >= MAX_SKIPPED {
+                return None;
+            }
             start = Bound::Excluded(position);
+
             let flow = self.flows.get_mut(&addrs)?;
             let last = flow.activity.last();
             if last > flow.indexed {
+                // The flow has had a datagram since it was listed, so it moves to its true position.
                 for position in flow.positions() {
                     self.by_idle_time.remove(&position);
                 }

@@ -1,4 +1,7 @@
 //! The server side of UDP, for public ports and `piko forward udp`.
+//!
+//! `socket` receives and sends datagrams. `flows` groups them by their addresses and limits the flows, and `activity`
+//! tells when a flow is idle.
 
 mod activity;
 mod flows;

@@ -17,6 +17,7 @@ const BUFFER: usize = 4 << 20;
 pub struct FlowAddrs {
     /// The address that the datagrams come from.
     pub client: SocketAddr,
+    /// The address that the datagrams were sent to, if the system reports it.
     pub(super) local: Option<IpAddr>,
 }
 
@@ -63,7 +64,7 @@ mod linux {
         }?)
     }
 
-    /// Receives a datagram, and returns its length and its flow. Cancel safe.
+    /// Receives a datagram, and returns its length and its flow. It is cancel safe.
     pub async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
         let receive = || {
             let mut buffers = [IoSliceMut::new(buffer)];
@@ -116,7 +117,7 @@ fn request_destinations(_: &Socket, _: SocketAddr) -> io::Result<()> {
     Ok(())
 }
 
-/// Receives a datagram, and returns its length and its flow. Cancel safe.
+/// Receives a datagram, and returns its length and its flow. It is cancel safe.
 #[cfg(not(target_os = "linux"))]
 pub async fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, FlowAddrs)> {
     let (length, client) = socket.recv_from(buffer).await?;

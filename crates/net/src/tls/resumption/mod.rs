@@ -20,15 +20,16 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, Sign
 use super::crypto::ticketer;
 use super::x509::Fields;
 
-/// Where certificates are optional, a session ends this many seconds after its full handshake. Its client may have got
-/// the certificate that an endpoint wants since, and can present that only in a full handshake.
+/// Where certificates are optional, a session ends this many seconds after its full handshake. By then its client may
+/// have obtained the certificate that an endpoint wants, which it can present only in a full handshake.
 const MAX_OPTIONAL_AGE: u64 = 300;
 
 /// Builds a configuration for each handshake that requests a certificate.
 #[derive(Debug)]
 pub(super) struct ClientSessions {
     verifier: Arc<dyn ClientCertVerifier>,
-    /// Not those of other handshakes, whose sessions would leave a client without its certificate.
+    /// The ticket keys. Handshakes that request no certificate use other keys, since resuming one of their sessions
+    /// would leave a client without its certificate.
     keys: Arc<dyn ProducesTickets>,
 }
 
@@ -41,7 +42,7 @@ struct Handshake {
     generation: u64,
     /// The Unix time at which a new session ends at the latest.
     deadline: u64,
-    /// When this session ends.
+    /// The Unix time at which this session ends.
     not_after: AtomicU64,
 }
 
@@ -50,7 +51,7 @@ impl ClientSessions {
         Ok(Arc::new(ClientSessions { verifier, keys: ticketer()? }))
     }
 
-    /// The provider, the certificates and the protocols are those of `base`.
+    /// Builds the configuration of one handshake, with the provider, the certificates and the protocols of `base`.
     pub(super) fn config(
         self: &Arc<Self>,
         base: &ServerConfig,
@@ -68,6 +69,7 @@ impl ClientSessions {
             deadline,
             not_after: deadline.into(),
         });
+
         let builder = ServerConfig::builder_with_provider(base.crypto_provider().clone());
         let builder =
             builder.with_safe_default_protocol_versions()?.with_client_cert_verifier(handshake.clone());
@@ -97,11 +99,12 @@ impl ProducesTickets for Handshake {
         let plain = self.port.keys.decrypt(ticket)?;
         let (not_after, session) = plain.strip_prefix(&self.generation.to_be_bytes())?.split_first_chunk()?;
         let not_after = u64::from_be_bytes(*not_after);
-        (self.clock.current_time()?.as_secs() < not_after).then(|| {
-            // A client may offer several tickets.
-            self.not_after.fetch_min(not_after, Relaxed);
-            session.to_vec()
-        })
+        if self.clock.current_time()?.as_secs() >= not_after {
+            return None;
+        }
+        // A client may offer several tickets, so the earliest end applies.
+        self.not_after.fetch_min(not_after, Relaxed);
+        Some(session.to_vec())
     }
 }
 
@@ -114,7 +117,9 @@ impl ClientCertVerifier for Handshake {
     ) -> Result<ClientCertVerified, Error> {
         let expiries =
             chain.iter().chain([cert]).map(|cert| u64::try_from(Fields::parse(cert)?.not_after).ok());
-        self.not_after.store(expiries.min().flatten().unwrap_or_default().min(self.deadline), Relaxed);
+        // `None` sorts first, so a certificate whose expiry cannot be read makes the session end at once.
+        let earliest_expiry = expiries.min().flatten().unwrap_or_default();
+        self.not_after.store(earliest_expiry.min(self.deadline), Relaxed);
         self.port.verifier.verify_client_cert(cert, chain, now)
     }
 

@@ -69,7 +69,7 @@ impl Port {
     }
 }
 
-/// The kind of the handshake, and whether the server has the client's certificate. `None` if it fails.
+/// Returns the kind of the handshake and whether the server has the client's certificate, or `None` if it fails.
 async fn handshake(acceptor: TlsAcceptor, client: &TlsConnector) -> Option<(HandshakeKind, bool)> {
     let (near, far) = tokio::io::duplex(1 << 16);
     let (client, server) =
