@@ -19,25 +19,26 @@ pub struct Claims {
     signed: Arc<Signed>,
     /// The token's tenant. `None` is the default tenant.
     tenant: Option<TenantId>,
-    /// Additional tenants that its requests may select.
+    /// Additional tenants that the token's requests may select.
     pub(super) tenants: Vec<TenantId>,
+    /// When connections opened with the token must close, including the leeway.
     expires: Option<SystemTime>,
-    /// Identifies the key that verified the token.
+    /// The hash of the key that verified the token.
     pub(super) key_hash: u64,
-    /// Identifies the published set that had that key. 0 for any other key.
+    /// The ID of the published key set that held the verifying key, or 0 if the key came from elsewhere.
     pub(super) key_set_id: u64,
-    /// That key is the tenant's own.
+    /// Whether the verifying key is the tenant's own, rather than the port's.
     pub(super) has_own_key: bool,
 }
 
-/// The part that all requests with one token share.
+/// The part of [`Claims`] that all requests with one token share.
 #[derive(Debug, Default)]
 struct Signed {
     endpoints: Endpoints,
     hosts: Vec<String>,
     ports: Vec<PortGrant>,
     all: Map<String, Value>,
-    /// Set for a token without an ID.
+    /// The token's fingerprint, which is computed only if it has no ID.
     fingerprint: Option<Box<str>>,
 }
 
@@ -73,17 +74,19 @@ impl Endpoints {
     }
 }
 
+/// A token's payload as it is parsed, before it becomes [`Claims`].
 #[derive(Deserialize)]
 pub(super) struct Payload {
     #[serde(default, deserialize_with = "present")]
     exp: Option<f64>,
-    /// May be absent, but `"piko": null` is malformed.
+    /// Piko's own claims. They may be absent, but `"piko": null` is malformed.
     #[serde(default, deserialize_with = "present")]
     piko: Option<Piko>,
     #[serde(flatten)]
     rest: Map<String, Value>,
 }
 
+/// The object under the claim `piko`.
 #[derive(Default, Deserialize, Serialize)]
 struct Piko {
     /// Go encodes an unset slice as `null`, so tokens made with Piko's claims type have that for "no list".
@@ -95,10 +98,10 @@ struct Piko {
     tenants: Vec<TenantId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     hosts: Vec<String>,
-    /// Strings or numbers. An invalid entry grants nothing.
+    /// The granted public ports, as strings or numbers. An invalid entry grants nothing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     ports: Vec<Value>,
-    /// See [`crate::AdminScope`].
+    /// The rights on the admin port. See [`crate::AdminScope`].
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     admin: Option<Value>,
     /// Misspelled or newer claims. They may be restrictions that this node does not understand.
@@ -106,6 +109,7 @@ struct Piko {
     unknown: Map<String, Value>,
 }
 
+/// Deserializes a field that may be absent, but for which `null` does not count as absent.
 fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
     T::deserialize(deserializer).map(Some)
 }
@@ -114,23 +118,29 @@ fn null_as_empty<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Endpo
     Option::<Vec<EndpointGrant>>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
+fn parse_port_grant(port: &Value) -> Option<PortGrant> {
+    match port {
+        Value::String(text) => PortGrant::parse(text),
+        number => PortGrant::parse(&number.to_string()),
+    }
+}
+
 impl Payload {
-    /// With `allow_all`, a token that lists no endpoints permits all of them. `leeway` extends its lifetime.
+    /// Converts the payload of `token` into claims. With `allow_all`, a token that lists no endpoints permits all of
+    /// them. `leeway` extends its lifetime.
     pub(super) fn claims(self, token: Option<&str>, allow_all: bool, leeway: Duration) -> Claims {
         let Payload { exp, piko, rest: mut all } = self;
-        let seconds = exp.and_then(|exp| Duration::try_from_secs_f64(exp).ok());
+
+        // `all` must hold every claim, so those that were parsed into fields go back in.
         if let Some(exp) = exp {
             all.insert("exp".into(), exp.into());
         }
         if let Some(piko) = piko.as_ref().and_then(|piko| serde_json::to_value(piko).ok()) {
             all.insert("piko".into(), piko);
         }
+
         let Piko { endpoints, tenant, tenants, hosts, ports, admin, unknown } = piko.unwrap_or_default();
-        let grant = |port: &Value| match port {
-            Value::String(text) => PortGrant::parse(text),
-            number => PortGrant::parse(&number.to_string()),
-        };
-        let ports = ports.iter().filter_map(grant).collect();
+        let ports = ports.iter().filter_map(parse_port_grant).collect();
         let endpoints = match (endpoints.is_empty(), allow_all) {
             // A token for the admin port is not one for every endpoint.
             (true, true) if admin.is_none() => Endpoints::All,
@@ -138,6 +148,8 @@ impl Payload {
             // No endpoints are listed, or an unknown claim may have been meant to restrict the token.
             _ => Endpoints::default(),
         };
+
+        let seconds = exp.and_then(|exp| Duration::try_from_secs_f64(exp).ok());
         let expires = seconds.and_then(|seconds| UNIX_EPOCH.checked_add(seconds.saturating_add(leeway)));
         let has_id = all.get("jti").is_some_and(Value::is_string);
         let fingerprint = if has_id { None } else { token.map(|token| fingerprint(token).into()) };
@@ -147,7 +159,8 @@ impl Payload {
 }
 
 impl Claims {
-    /// The claims of a simulated token. Returns `None` if they are malformed.
+    /// Builds the claims of a simulated token, which belongs to `tenant` unless it has a `piko` claim. Returns `None`
+    /// if they are malformed.
     pub(super) fn assumed(json: &Map<String, Value>, tenant: Option<&TenantId>) -> Option<Claims> {
         let payload: Payload = serde_json::from_value(json.clone().into()).ok()?;
         let claims = payload.claims(None, true, Duration::ZERO);
@@ -222,7 +235,7 @@ impl Claims {
         self.tenant.as_ref()
     }
 
-    /// Whether it is signed with a key of its tenant, rather than with the port's.
+    /// Whether the token is signed with a key of its tenant, rather than with the port's.
     pub fn has_own_key(&self) -> bool {
         self.has_own_key
     }
@@ -232,7 +245,7 @@ impl Claims {
         self.signed.all.get("jti")?.as_str()
     }
 
-    /// What identifies a token without an ID.
+    /// The token's fingerprint, if it has no ID to identify it.
     pub(super) fn fingerprint(&self) -> Option<&str> {
         self.signed.fingerprint.as_deref()
     }
@@ -257,7 +270,10 @@ impl Claims {
     /// token claims to belong to such a tenant.
     pub(super) fn for_shared_key(mut self, has_keys: impl Fn(&TenantId) -> bool) -> Option<Self> {
         self.tenants.retain(|tenant| !has_keys(tenant));
-        (!self.tenant.as_ref().is_some_and(has_keys)).then_some(self)
+        if self.tenant.as_ref().is_some_and(has_keys) {
+            return None;
+        }
+        Some(self)
     }
 
     /// Time until connections opened with the token must close. `None` means no limit.

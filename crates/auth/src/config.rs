@@ -66,7 +66,7 @@ impl Default for JwksConfig {
         JwksConfig {
             endpoint: String::new(),
             cache_ttl: HumanDuration::secs(3600),
-            // Long enough to ride out a weekend outage.
+            // This is long enough to ride out a weekend outage.
             stale_ttl: HumanDuration::secs(72 * 3600),
             timeout: HumanDuration::secs(5),
             follow_redirects: true,

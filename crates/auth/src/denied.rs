@@ -5,7 +5,7 @@ use http::StatusCode;
 /// The reason a request was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
-    /// Neither header has a token.
+    /// Neither `Authorization` nor `x-piko-authorization` has a token.
     #[error("{}", self.message())]
     Missing,
     /// The `Authorization` scheme is not `Bearer`.
@@ -29,7 +29,7 @@ pub enum Denied {
 }
 
 impl Denied {
-    /// The `error` field of the JSON response. Does not reveal why a token is invalid.
+    /// The `error` field of the JSON response. It does not reveal why a token is invalid.
     pub const fn message(self) -> &'static str {
         match self {
             Denied::Missing => "missing authorization",
@@ -55,7 +55,7 @@ impl Denied {
         }
     }
 
-    /// 401, or 503 if the token is not at fault and the client should retry with it.
+    /// The response's status: 401, or 503 if the token is not at fault and the client should retry with it.
     pub const fn status(self) -> StatusCode {
         match self {
             Denied::KeysUnavailable => StatusCode::SERVICE_UNAVAILABLE,

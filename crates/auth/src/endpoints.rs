@@ -7,7 +7,7 @@ use piko_wire::{EndpointId, InvalidEndpoint};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// Maximum entries in a message. A token may have thousands.
+/// The maximum number of entries that a message lists. A token may have thousands.
 const MAX_LISTED: usize = 8;
 
 /// One entry of `piko.endpoints`.
@@ -20,13 +20,13 @@ pub enum EndpointGrant {
     /// The names that start with a prefix. It is an object, which makes the token invalid for nodes up to 0.4.0 whatever
     /// their configuration, so no token that they accept has one.
     Prefix {
-        /// `dev-` for `dev-*`.
+        /// The text before the asterisk, such as `dev-` for `dev-*`.
         prefix: String,
     },
 }
 
 impl EndpointGrant {
-    /// The entries in a token's claims. Empty if any is malformed.
+    /// Returns the entries in a token's claims, or none at all if any is malformed.
     pub fn all(claims: &Map<String, Value>) -> Vec<EndpointGrant> {
         let list = claims.get("piko").and_then(|piko| piko.get("endpoints"));
         list.and_then(|list| Vec::deserialize(list).ok()).unwrap_or_default()
@@ -47,7 +47,7 @@ impl EndpointGrant {
             EndpointGrant::Name(name) => {
                 name == endpoint.as_str() || endpoint.wildcards().any(|wildcard| wildcard == *name)
             }
-            // The rest has no dot, since `dev-a.s3` belongs to the holder of `*.s3`.
+            // The text after the prefix must have no dot, since `dev-a.s3` belongs to the holder of `*.s3`.
             EndpointGrant::Prefix { prefix } => {
                 !endpoint.is_wildcard()
                     && endpoint.as_str().strip_prefix(prefix.as_str()).is_some_and(|rest| !rest.contains('.'))

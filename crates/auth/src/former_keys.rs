@@ -1,7 +1,8 @@
 //! The keys that the admin port has shared with another port.
 //!
-//! Only such sharing tells the tokens of agents and clients from admin tokens without `piko.admin`. So replacing a leaked
-//! key on their port, and not on the admin port, would give its tokens more rights than before.
+//! A token without `piko.admin` is known to be an agent's or a client's only because their port has its key too.
+//! Without this record, replacing a leaked key on their port, but not on the admin port, would give its tokens more
+//! rights than before.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,8 @@ use crate::verifier::Verifier;
 /// Maximum number of entries. A tenant's dynamic entry can vary the settings of a key that it shares.
 const MAX_ENTRIES: usize = 4096;
 
-/// The hashes of those keys, each with the settings of the other port. Nodes store its serialized form.
+/// The hashes of the keys that the admin port has shared, each with the settings of the other port. Nodes store its
+/// serialized form.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct FormerKeys(Vec<Entry>);
 
@@ -30,10 +32,12 @@ impl FormerKeys {
         if admin_hashes.is_empty() {
             return;
         }
-        // A key that the admin port has given up matters only if it returns, so it makes room first.
+
+        // A key that the admin port has given up matters only if it returns, so such keys are dropped to make room.
         if self.0.len() >= MAX_ENTRIES {
             self.0.retain(|entry| admin_hashes.contains(&entry.key_hash));
         }
+
         for other in others.iter().flat_map(|guard| guard.verifiers()) {
             for hash in other.hashes_ever() {
                 if !admin_hashes.contains(&hash) {
@@ -50,7 +54,7 @@ impl FormerKeys {
     /// Checks that a token that `admin` has admitted was not issued for a port that had its key.
     ///
     /// # Errors
-    /// If it was.
+    /// If the token grants endpoints under a recorded key.
     pub fn check(&self, claims: &Claims, admin: &Guard) -> Result<(), NotAdmin> {
         if has_admin_claim(claims) {
             return Ok(());
@@ -65,7 +69,7 @@ impl FormerKeys {
         Ok(())
     }
 
-    /// Whether `admin` still has one of the keys, although none of the `others` does.
+    /// Whether `admin` still has one of the recorded keys, although none of the `others` does.
     pub fn is_left_to(&self, admin: &Guard, others: &[&Guard]) -> bool {
         let others = || others.iter().flat_map(|guard| guard.verifiers());
         self.0.iter().any(|entry| {

@@ -14,7 +14,9 @@ use super::{AuthConfig, Claims, Denied, KeyError, Verifier};
 
 /// Authenticates the requests of one port.
 pub struct Guard {
+    /// The verifier for the port's shared keys, if it has any.
     default_verifier: Option<Verifier>,
+    /// The verifiers of the tenants that have their own keys.
     tenants: HashMap<TenantId, Verifier>,
     scope: KeyScope,
     revocations: Arc<ArcSwap<RevocationList>>,
@@ -43,7 +45,7 @@ impl Guard {
     /// Creates the guard of the proxy port, where tenants may have their own keys.
     ///
     /// # Errors
-    /// As [`Guard::new`].
+    /// If a key of the port or of a tenant is unusable.
     pub fn for_clients<'c>(
         auth: &AuthConfig,
         tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>,
@@ -54,7 +56,7 @@ impl Guard {
     /// Adds tenants with keys of their own. Requests of other tenants are authenticated as before.
     ///
     /// # Errors
-    /// As [`Guard::new`].
+    /// If a tenant's key is unusable.
     pub fn with_tenants<'c>(
         mut self,
         tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>,
@@ -71,7 +73,7 @@ impl Guard {
     /// Creates the guard of the upstream port. If any tenant has keys, every agent must belong to such a tenant.
     ///
     /// # Errors
-    /// As [`Guard::new`].
+    /// If a key of the port or of a tenant is unusable.
     pub fn for_agents<'c>(
         auth: &AuthConfig,
         tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>,
@@ -102,7 +104,7 @@ impl Guard {
 
     /// The key sets in use, which may repeat. The caller must run [`Jwks::keep`] once for each.
     pub fn key_sets(&self) -> impl Iterator<Item = Arc<Jwks>> {
-        self.default_verifier.iter().chain(self.tenants.values()).filter_map(Verifier::key_set)
+        self.verifiers().filter_map(Verifier::key_set)
     }
 
     /// The key set of the port itself, rather than of a tenant.
@@ -118,8 +120,8 @@ impl Guard {
         }
     }
 
-    /// Replaces its new, empty key sets with matching ones from `known`, and adds the others to it, so that all
-    /// tenants and ports with the same settings share one.
+    /// Replaces the guard's new, empty key sets with matching ones from `known`, and adds the others to `known`, so
+    /// that all tenants and ports with the same settings share one.
     pub fn reuse_key_sets(&mut self, known: &mut Vec<Arc<Jwks>>) {
         for verifier in self.default_verifier.iter_mut().chain(self.tenants.values_mut()) {
             verifier.reuse_key_sets(known);
@@ -160,22 +162,31 @@ impl Guard {
         if !selection.needs_token {
             return Ok(AdmittedRequest::anonymous(selection.tenant));
         }
+
         let verifier = self.verifier_of(selection.tenant.as_ref()).ok_or(Denied::Invalid)?;
         let Bearer { token, header } = bearer(headers)?;
         let claims = verifier.verify(token).await?;
         let mut admitted = self.scope.admit(selection, claims)?;
         if let Some(claims) = &mut admitted.claims {
-            let revocations = self.revocations.load();
-            if revocations.revokes(claims, admitted.tenant.as_ref()) {
-                return Err(Denied::Revoked);
-            }
-            // A route or a plugin may lead the request to another of its tenants.
-            let mut others = std::mem::take(&mut claims.tenants);
-            others.retain(|tenant| !revocations.revokes(claims, Some(tenant)));
-            claims.tenants = others;
+            self.apply_revocations(claims, admitted.tenant.as_ref())?;
         }
+
         // `x-piko-authorization` is never forwarded, regardless of this setting.
-        Ok(AdmittedRequest { consumed_header: (!verifier.forwards_token()).then_some(header), ..admitted })
+        admitted.consumed_header = if verifier.forwards_token() { None } else { Some(header) };
+        Ok(admitted)
+    }
+
+    /// Denies a token that is revoked for `tenant`. Otherwise removes the additional tenants for which it is revoked,
+    /// because a route or a plugin may lead the request to one of them.
+    fn apply_revocations(&self, claims: &mut Claims, tenant: Option<&TenantId>) -> Result<(), Denied> {
+        let revocations = self.revocations.load();
+        if revocations.revokes(claims, tenant) {
+            return Err(Denied::Revoked);
+        }
+        let mut others = std::mem::take(&mut claims.tenants);
+        others.retain(|other| !revocations.revokes(claims, Some(other)));
+        claims.tenants = others;
+        Ok(())
     }
 }
 
@@ -186,9 +197,9 @@ pub fn bearer_token(headers: &HeaderMap) -> Option<&str> {
 
 /// Extracts the bearer token. `x-piko-authorization` takes precedence, which leaves `Authorization` to the service.
 fn bearer(headers: &HeaderMap) -> Result<Bearer<'_>, Denied> {
-    let of = |name: HeaderName| headers.get(&name).map(|value| (value, name));
+    let find = |name: HeaderName| headers.get(&name).map(|value| (value, name));
     let (value, header) =
-        of(headers::AUTHORIZATION).or_else(|| of(header::AUTHORIZATION)).ok_or(Denied::Missing)?;
+        find(headers::AUTHORIZATION).or_else(|| find(header::AUTHORIZATION)).ok_or(Denied::Missing)?;
     let value = value.to_str().map_err(|_| Denied::Invalid)?;
     // The scheme is case-insensitive (RFC 9110, section 11.1).
     match value.split_once(' ') {

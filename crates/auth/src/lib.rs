@@ -3,6 +3,15 @@
 //! Each port has a [`Guard`], which is open, has one shared [`Verifier`], or has one per tenant. A token lists what it
 //! may access: `{"piko": {"endpoints": ["a", "b"], "tenant": "acme"}}`. Everything else is denied, unless
 //! `allow_all_endpoints` is set for its key.
+//!
+//! Start at [`Guard::admit`], which takes a request through these modules:
+//!
+//! 1. `tenancy` selects the tenant, and with it the keys.
+//! 2. `verifier` checks the token, with `token`, `signature`, `jwks` and `cache`.
+//! 3. `claims` holds what the token grants, with `endpoints` and `ports`.
+//! 4. `revocation` and `deletion` refuse revoked tokens, and those of deleted tenants.
+//!
+//! For the admin port, `scope` decides a token's rights, with `shared_keys` and `former_keys`.
 
 mod cache;
 mod claims;

@@ -11,7 +11,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::claims::Claims;
 
-/// Seconds that an entry outlives its tokens, to cover `leeway`, clock skew and nodes that learn of it late.
+/// The number of seconds that an entry outlives its tokens, to cover `leeway`, clock skew and nodes that learn of it
+/// late.
 const RETENTION: u64 = 24 * 3600;
 
 /// What a revocation identifies tokens by.
@@ -35,14 +36,14 @@ pub struct Revocation {
     pub value: String,
     /// The tokens' tenant. `None` is the default tenant for a subject, and any tenant otherwise.
     pub tenant: Option<TenantId>,
-    /// When it was revoked.
+    /// When the tokens were revoked.
     pub revoked_at: u64,
     /// When the last matching token expires, if known.
     pub expires_at: Option<u64>,
-    /// When it was last extended to tokens that are issued later.
+    /// When the entry was last blocked, which extends it to tokens that are issued later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub blocked_at: Option<u64>,
-    /// When that block was last lifted.
+    /// When the block was last lifted, or the deletion undone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifted_at: Option<u64>,
 }
@@ -51,7 +52,7 @@ impl Revocation {
     /// Maximum length of `value` in bytes. OpenID Connect limits subjects to 255.
     pub const MAX_VALUE_LEN: usize = 255;
 
-    /// An entry without a tenant, an expiry or a block.
+    /// Creates an entry without a tenant, an expiry or a block.
     pub fn new(kind: RevocationKind, value: String, revoked_at: u64) -> Revocation {
         Revocation {
             kind,
@@ -64,20 +65,20 @@ impl Revocation {
         }
     }
 
-    /// An entry for all tokens of a tenant so far. It is encoded as a fingerprint that equals the tenant's ID, because
-    /// 0.4.0 refuses a whole list, from a peer or from disk, that has an unknown kind.
+    /// Creates an entry for all tokens of a tenant so far. It is encoded as a fingerprint that equals the tenant's ID,
+    /// because 0.4.0 refuses a whole list, from a peer or from disk, that has an unknown kind.
     pub fn of_tenant(tenant: TenantId, revoked_at: u64) -> Revocation {
         let entry = Revocation::new(RevocationKind::Fingerprint, tenant.as_str().to_owned(), revoked_at);
         Revocation { tenant: Some(tenant), ..entry }
     }
 
-    /// Whether it was made by [`Revocation::of_tenant`].
+    /// Whether this entry was made by [`Revocation::of_tenant`].
     pub fn is_whole_tenant(&self) -> bool {
         self.kind == RevocationKind::Fingerprint
             && self.tenant.as_ref().is_some_and(|id| id.as_str() == self.value)
     }
 
-    /// The tenant, if it was made by [`Revocation::of_deletion`] or [`Revocation::of_removal`].
+    /// The tenant whose ID has lost an owner, if this entry records a deletion, a removal or a restore.
     pub fn deleted_tenant(&self) -> Option<&TenantId> {
         if self.kind != RevocationKind::Fingerprint {
             return None;
@@ -95,22 +96,22 @@ impl Revocation {
         self.revoked_at.saturating_add(1)..end
     }
 
-    /// Whether it refuses no token any more.
+    /// Whether this entry no longer refuses any token.
     pub fn is_void(&self) -> bool {
         self.is_undone() && self.successor_times().is_empty()
     }
 
-    /// Whether it is a deletion that has been undone.
+    /// Whether this entry is a deletion that has been undone.
     pub fn is_undone(&self) -> bool {
         self.lifted_at > self.blocked_at.max(Some(self.revoked_at)) && self.deleted_tenant().is_some()
     }
 
-    /// Whether it names a holder of tokens, who may get new ones.
+    /// Whether this entry names a holder of tokens, who may get new ones.
     pub fn names_holder(&self) -> bool {
         self.kind == RevocationKind::Subject || self.is_whole_tenant()
     }
 
-    /// Whether it also refuses new tokens. A block wins a tie.
+    /// Whether this entry also refuses new tokens. A block wins over a lift at the same time.
     pub fn is_blocked(&self) -> bool {
         self.blocked_at.is_some() && self.blocked_at >= self.lifted_at && self.deleted_tenant().is_none()
     }
@@ -125,30 +126,35 @@ impl Revocation {
         self.expires_at.is_some_and(|at| at.max(self.revoked_at).saturating_add(RETENTION) <= now)
     }
 
-    /// What the list finds it by.
+    /// The key of this entry in [`RevocationList::by_value`]. A deletion is listed under its tenant's ID.
     fn index(&self) -> &str {
         self.deleted_tenant().map_or(&self.value, TenantId::as_str)
     }
 
+    /// Whether both entries are for the same tokens, so that a list merges them.
     fn has_key_of(&self, other: &Revocation) -> bool {
         self.kind == other.kind && self.value == other.value && self.tenant == other.tenant
     }
 
-    /// Whether it applies to a token that has its `value`, and acts for `tenant`.
+    /// Whether this entry applies to a token that has its `value` and acts for `tenant`.
     fn applies_to(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
         let same_tenant =
-            self.tenant.as_ref() == claims.tenant() || tenant.is_some() && self.tenant.as_ref() == tenant;
+            self.tenant.as_ref() == claims.tenant() || (tenant.is_some() && self.tenant.as_ref() == tenant);
         if self.kind != RevocationKind::Subject {
             return same_tenant || self.tenant.is_none();
         }
         same_tenant && self.covers_issue_time(claims)
     }
 
+    /// Whether the token was issued at a time that this entry refuses.
     fn covers_issue_time(&self, claims: &Claims) -> bool {
-        match claims.json().get("iat").and_then(Value::as_f64) {
-            _ if self.is_blocked() => true,
-            Some(issued_at) => issued_at as u64 <= self.revoked_at,
-            // It cannot show that it is newer. But a tenant whose issuer omits `iat` needs a way back.
+        if self.is_blocked() {
+            return true;
+        }
+        match issued_at(claims) {
+            Some(issued_at) => issued_at <= self.revoked_at,
+            // A token without `iat` cannot show that it is newer, so it is refused. But a tenant whose issuer omits
+            // `iat` needs a way back, which is to lift the entry.
             None => !(self.is_whole_tenant() && self.lifted_at > Some(self.revoked_at)),
         }
     }
@@ -159,11 +165,17 @@ impl Revocation {
     }
 }
 
+/// The token's `iat` claim, in whole Unix seconds.
+fn issued_at(claims: &Claims) -> Option<u64> {
+    claims.json().get("iat").and_then(Value::as_f64).map(|seconds| seconds as u64)
+}
+
 /// A set of revocations. The caller bounds its size.
 #[derive(Debug, Clone, Default)]
 pub struct RevocationList {
     by_value: HashMap<String, Vec<Revocation>>,
     count: usize,
+    /// The XOR of the entries' digests, which does not depend on their order.
     digest: u128,
 }
 
@@ -205,6 +217,7 @@ impl RevocationList {
         self.digest
     }
 
+    /// The entries listed under a tenant's ID. They include any whose subject or token ID has the same text.
     fn of_tenant<'a>(&'a self, tenant: &TenantId) -> impl Iterator<Item = &'a Revocation> + use<'a> {
         self.by_value.get(tenant.as_str()).into_iter().flatten()
     }
@@ -232,7 +245,7 @@ impl RevocationList {
         all.max_by_key(|entry| entry.revoked_at)
     }
 
-    /// When the ID last lost a tenant: by one of those, or by a restore that replaced a successor.
+    /// When the ID last lost a tenant: by a deletion that is in effect, or by a restore that replaced a successor.
     pub fn deleted_at(&self, tenant: &TenantId) -> Option<u64> {
         let replaced = self.of_tenant(tenant).filter_map(|entry| entry.successor_times().next_back());
         self.deletions(tenant).map(|entry| entry.revoked_at).chain(replaced).max()
@@ -249,15 +262,17 @@ impl RevocationList {
         self.former_owners(tenant).any(|entry| entry.is_pending() && last_deleted < entry.revision())
     }
 
-    /// Whether the token is that of another tenant that had this ID.
+    /// Whether the token belongs to a former owner of this tenant's ID.
     pub fn is_of_deleted_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
         self.former_owners(tenant).any(|entry| {
-            match claims.json().get("iat").and_then(Value::as_f64) {
-                _ if entry.is_pending() && self.awaits_restore(tenant) => true,
-                // Only its key shows whose it is.
+            if entry.is_pending() && self.awaits_restore(tenant) {
+                return true;
+            }
+            match issued_at(claims) {
+                // Without `iat`, only the token's key shows which owner it belongs to.
                 None => !claims.has_own_key,
                 Some(_) if claims.has_own_key && entry.is_replacement() && entry.is_undone() => false,
-                Some(at) if entry.is_undone() => entry.successor_times().contains(&(at as u64)),
+                Some(issued_at) if entry.is_undone() => entry.successor_times().contains(&issued_at),
                 Some(_) if claims.has_own_key && entry.is_removal() => false,
                 Some(_) => entry.covers_issue_time(claims),
             }
@@ -266,19 +281,24 @@ impl RevocationList {
 
     /// Whether the token is revoked. It acts for `tenant`, which need not be its own.
     pub fn revokes(&self, claims: &Claims, tenant: Option<&TenantId>) -> bool {
-        let has_tenant = |tenant: &TenantId| {
-            self.of_tenant(tenant).any(|entry| entry.is_whole_tenant() && entry.covers_issue_time(claims))
-                || self.is_of_deleted_tenant(claims, tenant)
-        };
-        let has = |kind: RevocationKind, value: Option<&str>| {
+        if self.count == 0 {
+            return false;
+        }
+        let is_listed = |kind: RevocationKind, value: Option<&str>| {
             let entries = value.and_then(|value| self.by_value.get(value));
             entries.into_iter().flatten().any(|entry| entry.kind == kind && entry.applies_to(claims, tenant))
         };
-        self.count > 0
-            && (has(RevocationKind::Id, claims.id())
-                || has(RevocationKind::Subject, claims.subject())
-                || has(RevocationKind::Fingerprint, claims.fingerprint())
-                || claims.tenant().into_iter().chain(tenant).any(has_tenant))
+        is_listed(RevocationKind::Id, claims.id())
+            || is_listed(RevocationKind::Subject, claims.subject())
+            || is_listed(RevocationKind::Fingerprint, claims.fingerprint())
+            || claims.tenant().is_some_and(|own| self.revokes_by_tenant(claims, own))
+            || tenant.is_some_and(|tenant| self.revokes_by_tenant(claims, tenant))
+    }
+
+    /// Whether an entry for all of the tenant's tokens, or for a former owner of its ID, refuses the token.
+    fn revokes_by_tenant(&self, claims: &Claims, tenant: &TenantId) -> bool {
+        self.of_tenant(tenant).any(|entry| entry.is_whole_tenant() && entry.covers_issue_time(claims))
+            || self.is_of_deleted_tenant(claims, tenant)
     }
 }
 

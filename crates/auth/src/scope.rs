@@ -17,9 +17,9 @@ use crate::verifier::Verifier;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum AdminScope {
-    /// Probes, metrics, status and events.
+    /// Access to probes, metrics, status and events.
     Read,
-    /// Also commands, and the requests that agents have captured.
+    /// Access to commands too, and to the requests that agents have captured.
     Write,
 }
 
@@ -30,13 +30,13 @@ pub enum NotAdmin {
     /// The claim has an unknown value.
     #[error("piko.admin is neither read nor write")]
     UnknownScope,
-    /// It is a token for agents or clients.
+    /// The token is for agents or clients.
     #[error(
         "piko.admin is missing, and it grants endpoints under a key that another port has or had; use a token from \
          `piko token new --admin`, or give admin.auth a key of its own"
     )]
     GrantsEndpoints,
-    /// A provider has issued it for an application that may be any other.
+    /// An identity provider has issued the token for an audience that may be any other application.
     #[error(
         "piko.admin is missing, and a provider has issued it for an audience (aud) that the admin port does not name; \
          set admin.auth.audience, or add piko.admin to the token"
@@ -48,7 +48,7 @@ impl AdminScope {
     /// The rights of a token that `admin` has admitted, on a node whose other ports have the guards `others`.
     ///
     /// # Errors
-    /// If it has none.
+    /// If the token has no rights on the admin port.
     pub fn granted(claims: &Claims, admin: &Guard, others: &[&Guard]) -> Result<AdminScope, NotAdmin> {
         if !has_admin_claim(claims) {
             for verifier in admin.verifiers() {
@@ -95,7 +95,7 @@ impl OtherUse {
         }
     }
 
-    /// Whether a token that `admin` has admitted is one for endpoints, if that port has its key too.
+    /// Whether a token that `admin` has admitted is meant for endpoints, assuming that the other port has its key too.
     pub(crate) fn grants_endpoints(&self, claims: &Claims, admin: &Verifier) -> bool {
         let lists_endpoints = !EndpointGrant::all(claims.json()).is_empty();
         if check_parties(claims.json(), &self.issuer, &self.audience).is_ok() {
@@ -118,6 +118,7 @@ fn check_use(claims: &Claims, admin: &Verifier, others: &[&Guard]) -> Result<(),
             return Err(NotAdmin::GrantsEndpoints);
         }
     }
+
     let has_provider =
         admin.key_set().is_some_and(|keys| matches!(keys.location(), Some(Location::Provider(_))));
     if has_provider && !names_audience && has_audience(claims.json()) {

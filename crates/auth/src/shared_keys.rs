@@ -10,8 +10,8 @@ use crate::jwks::source::MAX_SIZE;
 use crate::verifier::{Keys, Verifier};
 
 impl AuthConfig {
-    /// Whether one key can sign tokens for both: they have the same secret, public key or key set. This reads a key set
-    /// in a file, but does not fetch one from a provider.
+    /// Whether one key can sign tokens for both configurations: they have the same secret, public key or key set. This
+    /// reads a key set in a file, but does not fetch one from a provider.
     pub fn shares_key_with(&self, other: &AuthConfig) -> bool {
         let location = Location::of(&self.jwks.endpoint);
         if location.is_some() && location == Location::of(&other.jwks.endpoint) {
@@ -21,7 +21,7 @@ impl AuthConfig {
         other.key_hashes().iter().any(|hash| own.contains(hash))
     }
 
-    /// Identifies the keys in the configuration or in its file. Unusable ones are left out.
+    /// The hashes of the keys in the configuration or in its file. Unusable keys are left out.
     fn key_hashes(&self) -> Vec<u64> {
         if let Some(Location::File(path)) = Location::of(&self.jwks.endpoint) {
             let text = file::read_text_limited(&path, MAX_SIZE as u64).unwrap_or_default();
@@ -34,19 +34,20 @@ impl AuthConfig {
 }
 
 impl Verifier {
-    /// The hashes of its present keys.
+    /// The hashes of the verifier's present keys.
     pub(crate) fn hashes(&self) -> Vec<u64> {
         let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.clone() };
         jwks.last_keys().iter().flatten().map(|key| key.hash).collect()
     }
 
-    /// The same, and those of the keys that have left its key set.
+    /// The hashes of the verifier's present keys, and of those that have left its key set.
     pub(crate) fn hashes_ever(&self) -> Vec<u64> {
         let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.clone() };
         jwks.hashes_ever()
     }
 
-    /// Whether this verifier has, or has had, the key with which `signer` has verified a token. Never waits for a key set.
+    /// Whether this verifier has, or has had, the key with which `signer` has verified a token. It never waits for a
+    /// key set.
     pub(crate) fn shares_key_of(&self, claims: &Claims, signer: &Verifier) -> bool {
         let Keys::Jwks(jwks) = &self.keys else { return self.key_hashes.contains(&claims.key_hash) };
         // Two copies of one set are refreshed at different times, so a new key may be in only one of them.

@@ -16,16 +16,16 @@ use super::{AuthConfig, Claims, Denied};
 pub struct KeyScope {
     pub(super) has_shared_key: bool,
     pub(super) own_keys: HashSet<TenantId>,
-    /// Every request must belong to a tenant that has its own keys.
+    /// Whether every request must belong to a tenant that has its own keys.
     pub(super) tenants_only: bool,
 }
 
 /// An authenticated request.
 #[derive(Debug, Clone)]
 pub struct AdmittedRequest {
-    /// The tenant whose endpoints it addresses. `None` is the default tenant.
+    /// The tenant whose endpoints the request addresses. `None` is the default tenant.
     pub tenant: Option<TenantId>,
-    /// The token's claims, or `None` on an open port. Boxed because idle tunnels retain them.
+    /// The token's claims, or `None` on an open port. They are boxed because idle tunnels retain them.
     pub claims: Option<Box<Claims>>,
     /// The header whose token was consumed here and must not reach the service.
     pub consumed_header: Option<HeaderName>,
@@ -34,13 +34,13 @@ pub struct AdmittedRequest {
 /// The tenant that a request asks for, before its token is verified.
 pub(super) struct Selection {
     pub(super) tenant: Option<TenantId>,
-    /// It comes from the header.
+    /// Whether the request names the tenant in `x-piko-tenant-id`.
     is_named: bool,
     pub(super) needs_token: bool,
 }
 
 impl KeyScope {
-    /// The scope of a port with this `auth`, and these tenants.
+    /// Creates the scope of a port with this `auth` and these tenants.
     pub fn new<'c>(auth: &AuthConfig, tenants: impl IntoIterator<Item = (TenantId, &'c AuthConfig)>) -> Self {
         let own_keys = tenants.into_iter().filter(|(_, auth)| auth.is_enabled()).map(|(id, _)| id).collect();
         KeyScope { has_shared_key: auth.is_enabled(), own_keys, tenants_only: false }
@@ -56,8 +56,8 @@ impl KeyScope {
         self.has_shared_key || self.has_own_keys(tenant)
     }
 
-    /// Like [`crate::Guard::admit`], for a client whose token has these `claims` and a valid signature. A token that
-    /// lists no endpoints permits all. One without a `piko` claim belongs to the requested tenant.
+    /// Simulates [`crate::Guard::admit`] for a client whose token has these `claims` and a valid signature. A token
+    /// that lists no endpoints permits all. One without a `piko` claim belongs to the requested tenant.
     ///
     /// # Errors
     /// If the request is denied.
@@ -75,6 +75,7 @@ impl KeyScope {
         self.admit(selection, claims.ok_or(Denied::Invalid)?)
     }
 
+    /// Finds the tenant that the header or else the domain selects, and whether the request needs a token.
     pub(super) fn select(&self, headers: &HeaderMap, domain: Option<&TenantId>) -> Result<Selection, Denied> {
         let named = match headers.get(TENANT_ID) {
             Some(id) => Some(id.to_str().ok().and_then(|id| id.parse().ok()).ok_or(Denied::UnknownTenant)?),
@@ -93,9 +94,9 @@ impl KeyScope {
     /// Limits verified claims to what their keys may grant.
     pub(super) fn admit(&self, selection: Selection, claims: Claims) -> Result<AdmittedRequest, Denied> {
         let Selection { tenant, is_named, .. } = selection;
-        let claims = match tenant.as_ref().filter(|tenant| self.own_keys.contains(*tenant)) {
-            Some(tenant) => claims.for_tenant_key(tenant),
-            None => claims.for_shared_key(|tenant| self.own_keys.contains(tenant)),
+        let claims = match &tenant {
+            Some(tenant) if self.own_keys.contains(tenant) => claims.for_tenant_key(tenant),
+            _ => claims.for_shared_key(|tenant| self.own_keys.contains(tenant)),
         };
         let claims = claims.ok_or(Denied::Invalid)?;
         if is_named && !claims.allows_tenant(tenant.as_ref()) {
@@ -107,7 +108,7 @@ impl KeyScope {
 }
 
 impl AdmittedRequest {
-    /// A request without a token.
+    /// Admits a request without a token.
     pub fn anonymous(tenant: Option<TenantId>) -> AdmittedRequest {
         AdmittedRequest { tenant, claims: None, consumed_header: None }
     }

@@ -34,9 +34,9 @@ pub(super) struct Header {
 
 /// The checks on a token's registered claims.
 pub(super) struct Validation {
-    /// Empty: any.
+    /// The value that `aud` must contain. If empty, any audience is accepted.
     pub(super) audience: String,
-    /// Empty: any.
+    /// The value that `iss` must have. If empty, any issuer is accepted.
     pub(super) issuer: String,
     pub(super) exp_leeway: Duration,
     pub(super) nbf_leeway: Duration,
@@ -57,13 +57,13 @@ impl<'a> Token<'a> {
         decode(self.payload)
     }
 
-    /// The payload, if `key` signed it. The caller has checked that the key permits `algorithm`.
+    /// Returns the payload if `key` signed it. The caller must have checked that the key permits `algorithm`.
     pub(super) fn verify<T: DeserializeOwned>(&self, algorithm: Algorithm, key: &DecodingKey) -> Result<T> {
         let tag = URL_SAFE_NO_PAD.decode(self.signature)?;
-        match crate::signature::verify(algorithm, key, self.signing_input.as_bytes(), &tag) {
-            true => decode(self.payload),
-            false => Err(ErrorKind::InvalidSignature.into()),
+        if !crate::signature::verify(algorithm, key, self.signing_input.as_bytes(), &tag) {
+            return Err(ErrorKind::InvalidSignature.into());
         }
+        decode(self.payload)
     }
 }
 
@@ -84,17 +84,13 @@ fn decode<T: DeserializeOwned>(part: &str) -> Result<T> {
 }
 
 impl Validation {
-    /// `now`: Unix time in seconds. A token without `exp` does not expire.
+    /// Checks the validity period, the issuer and the audience. `now` is the Unix time in seconds. A token without
+    /// `exp` does not expire.
     pub(super) fn check(&self, claims: &Map<String, Value>, now: f64) -> Result<()> {
-        let time = |name: &str| {
-            let seconds = |value: &Value| value.as_f64().filter(|seconds| *seconds >= 0.0);
-            let invalid = || ErrorKind::InvalidClaimFormat(name.to_owned());
-            claims.get(name).map(|value| seconds(value).ok_or_else(invalid)).transpose()
-        };
-        if time("exp")?.is_some_and(|exp| now >= exp + self.exp_leeway.as_secs_f64()) {
+        if time_claim(claims, "exp")?.is_some_and(|exp| now >= exp + self.exp_leeway.as_secs_f64()) {
             return Err(ErrorKind::ExpiredSignature.into());
         }
-        if time("nbf")?.is_some_and(|nbf| now + self.nbf_leeway.as_secs_f64() < nbf) {
+        if time_claim(claims, "nbf")?.is_some_and(|nbf| now + self.nbf_leeway.as_secs_f64() < nbf) {
             return Err(ErrorKind::ImmatureSignature.into());
         }
         check_parties(claims, &self.issuer, &self.audience)
@@ -106,6 +102,15 @@ impl Validation {
     }
 }
 
+/// Reads a claim that holds a Unix time in seconds. Returns `None` if it is absent.
+fn time_claim(claims: &Map<String, Value>, name: &str) -> Result<Option<f64>> {
+    let Some(value) = claims.get(name) else { return Ok(None) };
+    match value.as_f64() {
+        Some(seconds) if seconds >= 0.0 => Ok(Some(seconds)),
+        _ => Err(ErrorKind::InvalidClaimFormat(name.to_owned()).into()),
+    }
+}
+
 /// Checks the issuer and the audience. An empty one matches any.
 pub(super) fn check_parties(claims: &Map<String, Value>, issuer: &str, audience: &str) -> Result<()> {
     expect(claims, "iss", issuer, ErrorKind::InvalidIssuer)?;
@@ -114,8 +119,10 @@ pub(super) fn check_parties(claims: &Map<String, Value>, issuer: &str, audience:
 
 /// Checks that the claim is `expected`, or is a list that contains it.
 fn expect(claims: &Map<String, Value>, name: &str, expected: &str, mismatch: ErrorKind) -> Result<()> {
+    if expected.is_empty() {
+        return Ok(());
+    }
     match claims.get(name) {
-        _ if expected.is_empty() => Ok(()),
         Some(Value::String(value)) if value == expected => Ok(()),
         Some(Value::Array(values)) if values.iter().any(|value| value == expected) => Ok(()),
         Some(_) => Err(mismatch.into()),

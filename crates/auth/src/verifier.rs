@@ -32,7 +32,7 @@ const MAX_TOKEN_LEN: usize = 16 << 10;
 /// brute-forced offline from a single token.
 pub(super) const MIN_SECRET_LEN: usize = 32;
 
-/// Ends the error about a key that `allow_weak_keys` would accept.
+/// The end of the error message about a key that `allow_weak_keys` would accept.
 const WEAK_KEY_HINT: &str =
     "to accept existing tokens until they are replaced, set `allow_weak_keys: true` next to it";
 
@@ -48,13 +48,13 @@ pub struct Verifier {
     forward_authorization: bool,
 }
 
-/// The detailed reason a token is invalid. Shown by `piko token verify`, never to clients.
+/// The detailed reason a token is invalid. `piko token verify` shows it, but clients never see it.
 #[derive(Debug, thiserror::Error)]
 pub enum VerifyError {
-    /// Not three dot-separated parts, or too long.
+    /// The token is too long, lacks three dot-separated parts, or has an unusable header.
     #[error("is malformed")]
     Malformed,
-    /// The configuration has no key for that algorithm.
+    /// The configuration has no key for the token's algorithm.
     #[error("is signed with {0:?}, for which no key is configured")]
     NoKey(Algorithm),
     /// The token has no `kid`, and the set has too many keys to try.
@@ -147,13 +147,6 @@ impl Keys {
 
     /// Validates the whole configuration and returns the keys that it holds inline.
     pub(super) fn inline(config: &AuthConfig) -> Result<Option<Keys>, KeyError> {
-        let pem = |key, text: &str, parse: fn(&[u8]) -> jsonwebtoken::errors::Result<DecodingKey>| {
-            let given = (!text.is_empty()).then(|| parse(text.as_bytes()).map(Arc::new));
-            given.transpose().map_err(|e| {
-                let wanted = "expected a PEM-encoded public key (-----BEGIN PUBLIC KEY-----)";
-                KeyError::new(key, format!("{wanted}: {e}"))
-            })
-        };
         let secret = config.hmac_secret_key.expose();
         if !secret.is_empty() && secret.len() < MIN_SECRET_LEN && !config.allow_weak_keys {
             let message = format!(
@@ -164,20 +157,9 @@ impl Keys {
             return Err(KeyError::new("hmac_secret_key", message));
         }
         let hmac = (!secret.is_empty()).then(|| Arc::new(DecodingKey::from_secret(secret.as_bytes())));
-        let rsa = pem("rsa_public_key", &config.rsa_public_key, DecodingKey::from_rsa_pem)?;
-        if let Some(bits) = rsa.as_deref().map(rsa_bits).filter(|bits| *bits < config.min_rsa_bits()) {
-            let mut message = format!("is a public key of {bits} bits, at least {MIN_RSA_BITS} are needed");
-            if bits >= MIN_WEAK_RSA_BITS {
-                message = format!("{message}; {WEAK_KEY_HINT}");
-            }
-            return Err(KeyError::new("rsa_public_key", message));
-        }
-        let ecdsa = pem("ecdsa_public_key", &config.ecdsa_public_key, DecodingKey::from_ec_pem)?;
-        if ecdsa.as_deref().is_some_and(is_unreadable_point) {
-            let message = "is a compressed point, which a build without AWS-LC cannot read; \
-                           convert it with `openssl ec -pubin -conv_form uncompressed`";
-            return Err(KeyError::new("ecdsa_public_key", message));
-        }
+        let rsa = rsa_key(config)?;
+        let ecdsa = ecdsa_key(config)?;
+
         let any_static = hmac.is_some() || rsa.is_some() || ecdsa.is_some();
         if config.jwks.endpoint.is_empty() {
             return Ok(any_static.then_some(Keys::Static { hmac, rsa, ecdsa }));
@@ -190,6 +172,43 @@ impl Keys {
         }
         parse_endpoint(&config.jwks.endpoint).map(|_| None)
     }
+}
+
+/// Parses `rsa_public_key`, if it is set, and checks its length.
+fn rsa_key(config: &AuthConfig) -> Result<Option<Arc<DecodingKey>>, KeyError> {
+    if config.rsa_public_key.is_empty() {
+        return Ok(None);
+    }
+    let key = DecodingKey::from_rsa_pem(config.rsa_public_key.as_bytes())
+        .map_err(|e| invalid_pem("rsa_public_key", &e))?;
+    let bits = rsa_bits(&key);
+    if bits < config.min_rsa_bits() {
+        let mut message = format!("is a public key of {bits} bits, at least {MIN_RSA_BITS} are needed");
+        if bits >= MIN_WEAK_RSA_BITS {
+            message = format!("{message}; {WEAK_KEY_HINT}");
+        }
+        return Err(KeyError::new("rsa_public_key", message));
+    }
+    Ok(Some(Arc::new(key)))
+}
+
+/// Parses `ecdsa_public_key`, if it is set, and checks that this build can use it.
+fn ecdsa_key(config: &AuthConfig) -> Result<Option<Arc<DecodingKey>>, KeyError> {
+    if config.ecdsa_public_key.is_empty() {
+        return Ok(None);
+    }
+    let key = DecodingKey::from_ec_pem(config.ecdsa_public_key.as_bytes())
+        .map_err(|e| invalid_pem("ecdsa_public_key", &e))?;
+    if is_unreadable_point(&key) {
+        let message = "is a compressed point, which a build without AWS-LC cannot read; \
+                       convert it with `openssl ec -pubin -conv_form uncompressed`";
+        return Err(KeyError::new("ecdsa_public_key", message));
+    }
+    Ok(Some(Arc::new(key)))
+}
+
+fn invalid_pem(key: &'static str, error: &jsonwebtoken::errors::Error) -> KeyError {
+    KeyError::new(key, format!("expected a PEM-encoded public key (-----BEGIN PUBLIC KEY-----): {error}"))
 }
 
 impl Verifier {
@@ -226,7 +245,7 @@ impl Verifier {
         }
     }
 
-    /// The published key set, if it uses one.
+    /// The published key set, if the verifier uses one.
     pub fn key_set(&self) -> Option<Arc<Jwks>> {
         match &self.keys {
             Keys::Static { .. } | Keys::Set(_) => None,
@@ -234,7 +253,7 @@ impl Verifier {
         }
     }
 
-    /// See [`Guard::reuse_key_sets`](super::Guard::take_over).
+    /// Swaps the verifier's key set for a matching one in `known`, or else adds it to `known`.
     pub(super) fn reuse_key_sets(&mut self, known: &mut Vec<Arc<Jwks>>) {
         if let Keys::Jwks(jwks) = &mut self.keys {
             let shared = jwks.clone().reuse_from(known);
@@ -252,10 +271,10 @@ impl Verifier {
 
     /// Verifies a token. Waits briefly only if its key is unknown.
     pub async fn verify(&self, token: &str) -> Result<Claims, Denied> {
-        self.check(token).await.map_err(|flaw| flaw.denied())
+        self.check(token).await.map_err(|error| error.denied())
     }
 
-    /// Like [`Verifier::verify`], with a detailed error.
+    /// Verifies a token like [`Verifier::verify`], but returns a detailed error.
     ///
     /// # Errors
     /// If the token is invalid.
@@ -263,7 +282,7 @@ impl Verifier {
         self.check_at(token, unix_time).await
     }
 
-    /// `now` returns the Unix time in seconds.
+    /// Verifies a token as of `now`, which returns the Unix time in seconds and is called after any wait for keys.
     pub(super) async fn check_at(
         &self,
         token: &str,
@@ -275,6 +294,8 @@ impl Verifier {
         let cached = self.cache.get(token);
         let verified = self.verify_signature(token, cached.as_ref()).await?;
         self.validation.check(verified.claims.json(), now()).map_err(VerifyError::Invalid)?;
+
+        // A token enters the cache only once it has passed every check.
         let claims = verified.claims.clone();
         if cached.is_none_or(|cached| !Arc::ptr_eq(&cached, &verified)) {
             self.cache.insert(verified);
@@ -282,7 +303,8 @@ impl Verifier {
         Ok(if self.disconnect_on_expiry { claims } else { claims.without_expiry() })
     }
 
-    /// Returns `cached` if the key that verified it is still one of the token's candidates.
+    /// Checks the token's signature and parses its claims. Returns `cached` instead if the key that verified it is
+    /// still one of the token's candidates.
     async fn verify_signature(
         &self,
         token: &str,
@@ -291,13 +313,13 @@ impl Verifier {
         let token = &Token::split(token).map_err(|_| VerifyError::Malformed)?;
         let header = match cached {
             Some(cached) => &cached.header,
-            None => &token
-                .header::<Header>()
-                .ok()
-                .filter(|header| header.crit.is_none())
-                .ok_or(VerifyError::Malformed)?,
+            None => &match token.header::<Header>() {
+                Ok(header) if header.crit.is_none() => header,
+                _ => return Err(VerifyError::Malformed),
+            },
         };
         let kid = header.kid.as_deref().filter(|kid| !kid.is_empty());
+
         // The key determines the allowed algorithms, never the token (RFC 8725, section 3.1).
         match &self.keys {
             Keys::Static { hmac, rsa, ecdsa } => {
@@ -308,32 +330,28 @@ impl Verifier {
                     _ => &None,
                 };
                 let key = key.as_ref().ok_or(VerifyError::NoKey(header.alg))?;
-                cached.cloned().map_or_else(|| self.decode(token, header, key), Ok)
+                match cached {
+                    Some(cached) => Ok(cached.clone()),
+                    None => self.decode(token, header, key),
+                }
             }
             Keys::Jwks(jwks) => {
-                let decoded = self.decode_with_any(
-                    token,
-                    header,
-                    cached,
-                    &jwks.keys(kid).await.map_err(VerifyError::Key)?,
-                );
+                let keys = jwks.keys(kid).await.map_err(VerifyError::Key)?;
+                let decoded = self.decode_with_any(token, header, cached, &keys);
                 // Without a `kid`, a rotated key shows only as a bad signature.
-                decoded.inspect_err(|flaw| {
-                    if kid.is_none() && flaw.is_bad_signature() {
-                        jwks.renew();
-                    }
-                })
+                if kid.is_none() && decoded.as_ref().is_err_and(VerifyError::is_bad_signature) {
+                    jwks.renew();
+                }
+                decoded
             }
-            Keys::Set(keys) => self.decode_with_any(
-                token,
-                header,
-                cached,
-                &keys.find(kid).ok_or(VerifyError::Key(Denied::Invalid))?,
-            ),
+            Keys::Set(set) => {
+                let keys = set.find(kid).ok_or(VerifyError::Key(Denied::Invalid))?;
+                self.decode_with_any(token, header, cached, &keys)
+            }
         }
     }
 
-    /// See [`Guard::trusts`](super::Guard::trusts).
+    /// Whether the key, issuer and audience of a token that was admitted earlier are still valid.
     pub(super) fn trusts(&self, claims: &Claims) -> bool {
         if check_parties(claims.json(), &self.validation.issuer, &self.validation.audience).is_err() {
             return false;
@@ -342,12 +360,14 @@ impl Verifier {
         if jwks.has_key(claims.key_hash) {
             return true;
         }
-        // An issuer routinely drops a key once its tokens have expired, which must not end what that setting keeps.
+        // An issuer routinely drops a key once its tokens have expired. That must not close the connections that
+        // `disable_disconnect_on_expiry` keeps open.
         !self.disconnect_on_expiry
             && claims.key_set_id == jwks.id
             && self.validation.has_expired(claims.json(), unix_time())
     }
 
+    /// Tries those of `keys` that support the token's algorithm, unless one of them has already verified `cached`.
     fn decode_with_any(
         &self,
         token: &Token<'_>,
@@ -360,17 +380,20 @@ impl Verifier {
             return Err(VerifyError::NoKid);
         }
         let candidates = candidates.take(MAX_CANDIDATES);
-        if let Some(cached) = cached.filter(|cached| candidates.clone().any(|key| cached.is_from(&key.key))) {
+        if let Some(cached) = cached
+            && candidates.clone().any(|key| cached.is_from(&key.key))
+        {
             return Ok(cached.clone());
         }
-        let mut last = VerifyError::AlgorithmMismatch(header.alg);
+
+        let mut last_error = VerifyError::AlgorithmMismatch(header.alg);
         for key in candidates {
             match self.decode(token, header, &key.key) {
-                Err(flaw) if flaw.is_bad_signature() => last = flaw,
+                Err(error) if error.is_bad_signature() => last_error = error,
                 decoded => return decoded,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     fn decode(

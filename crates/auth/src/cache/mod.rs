@@ -16,15 +16,15 @@ use serde_json::{Map, Value};
 use crate::claims::Claims;
 use crate::token::Header;
 
-/// Approximate memory for all ports and tenants together.
+/// The approximate memory limit of the cache, for all ports and tenants together.
 const MAX_BYTES: u64 = 64 << 20;
-/// About as many typical tokens fit.
+/// The approximate number of typical tokens that fit in [`MAX_BYTES`].
 const TYPICAL_ENTRIES: usize = 16_000;
 /// Memory of one parsed JSON value without its text, including its container's spare capacity.
 const VALUE_BYTES: usize = 256;
 
-/// By verifier and keyed hash of the token. Only tokens whose whole hashes match are compared, so the time of a lookup
-/// reveals nothing about cached ones.
+/// Verified tokens, by the verifier's ID and a keyed hash of the token. Only tokens whose whole hashes match are
+/// compared, so the time of a lookup reveals nothing about cached ones.
 type Entries = Cache<(u64, u64), Arc<Verified>, Memory, RandomState>;
 
 static ENTRIES: LazyLock<Entries> = LazyLock::new(|| entries(MAX_BYTES));
@@ -37,12 +37,13 @@ fn entries(max_bytes: u64) -> Entries {
 pub(crate) struct Verified {
     pub(crate) token: Box<str>,
     pub(crate) header: Header,
-    /// The key that verified it. No other key can get its address while this exists.
+    /// The key that verified the token. No other key can get its address while this reference exists.
     pub(crate) key: Weak<DecodingKey>,
     pub(crate) claims: Claims,
 }
 
 impl Verified {
+    /// Whether `key` is the very key that verified the token.
     pub(crate) fn is_from(&self, key: &Arc<DecodingKey>) -> bool {
         self.key.as_ptr() == Arc::as_ptr(key)
     }
@@ -73,17 +74,18 @@ impl TokenCache {
     }
 }
 
+/// The weigher of entries, which estimates their memory in bytes.
 #[derive(Clone)]
 struct Memory;
 
 impl Weighter<(u64, u64), Arc<Verified>> for Memory {
-    /// The text is held up to three times: encoded, as JSON and as grants.
+    /// Counts the token's text three times, since it may be held encoded, as JSON and as grants.
     fn weight(&self, _: &(u64, u64), verified: &Arc<Verified>) -> u64 {
         (3 * verified.token.len() + VALUE_BYTES * count_members(verified.claims.json())) as u64
     }
 }
 
-/// serde_json limits the depth of this recursion.
+/// Counts the values in an object, and two for each container. serde_json limits the depth of this recursion.
 fn count_members(object: &Map<String, Value>) -> usize {
     fn count(value: &Value) -> usize {
         match value {

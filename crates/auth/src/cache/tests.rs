@@ -1,4 +1,4 @@
-//! A guard that has seen a token must decide like one that has not.
+//! Tests of the token cache. A guard that has seen a token must decide like one that has not.
 
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
@@ -68,6 +68,7 @@ async fn compare(shapes: Vec<Shape>, steps: Vec<Step>) {
     let mut now = UNIX_EPOCH.elapsed().unwrap().as_secs();
     let tokens: Vec<_> =
         shapes.iter().enumerate().map(|(index, shape)| token(&signers, index, *shape, now)).collect();
+
     let jwks = JwksConfig { endpoint: format!("file://{}", file.path().display()), ..JwksConfig::default() };
     let port = AuthConfig { jwks, audience: "port".into(), ..AuthConfig::default() };
     // The tenant shares the port's key set, with other settings.
@@ -81,11 +82,13 @@ async fn compare(shapes: Vec<Shape>, steps: Vec<Step>) {
         guard.set_revocations(revocations.clone());
         guard
     };
+
     let revoke = |entry: Revocation| {
         let mut list = RevocationList::clone(&revocations.load());
         list.insert(Revocation { blocked_at: entry.names_holder().then_some(1), ..entry });
         revocations.store(Arc::new(list));
     };
+
     let guard = new_guard();
     let shown = |outcome: &dyn std::fmt::Debug| format!("{outcome:?}");
     for step in [Step::Publish([0, 1])].into_iter().chain(steps) {

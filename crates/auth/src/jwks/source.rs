@@ -32,6 +32,7 @@ pub(crate) fn parse_endpoint(endpoint: &str) -> Result<Url, KeyError> {
         let message = format!("cannot find the file {name}; create it, or give its absolute path");
         return Err(KeyError::new("jwks.endpoint", message));
     }
+
     let url = Url::parse(endpoint).map_err(|e| invalid(format!("invalid URL ({e})")))?;
     match url.scheme() {
         "file" if url.to_file_path().is_err() => Err(invalid("invalid file path".into())),
@@ -58,6 +59,7 @@ impl Source {
             let name = path.display().to_string();
             return Ok((Source::File(path), name));
         }
+
         let tls = LiveClientTls::load(&config.tls).map_err(|e| KeyError::new("jwks.tls", e.to_string()))?;
         let client = HttpClient::new(tls, Limits { timeout: config.timeout.get(), max_body: MAX_SIZE });
         let client = Box::new(if config.follow_redirects { client } else { client.without_redirects() });
@@ -66,11 +68,13 @@ impl Source {
         Ok((Source::Http { url, token_file: config.token_file.clone(), client }, name))
     }
 
+    /// Reads or downloads the text of the key set.
     pub(super) async fn fetch(&self) -> Result<Bytes, String> {
         let (url, token_file, client) = match self {
             Source::File(path) => return read(path.clone()).await.map(Bytes::from),
             Source::Http { url, token_file, client } => (url, token_file, client),
         };
+
         let mut request = Request::new(Bytes::new());
         request.uri_mut().clone_from(url);
         if let Some(path) = token_file {
@@ -78,11 +82,13 @@ impl Source {
             let token = read(path.clone()).await.map_err(|e| invalid(&e))?;
             request.headers_mut().insert(header::AUTHORIZATION, bearer(&token).map_err(invalid)?);
         }
+
         let response = client.send(request).await.map_err(|e| e.to_string())?;
         if !response.status().is_success() {
             return Err(format!("the server responded with {}", response.status()));
         }
         let body = response.into_body();
+        // A byte order mark would make the JSON invalid.
         Ok(if body.starts_with("\u{FEFF}".as_bytes()) { body.slice(3..) } else { body })
     }
 }
