@@ -14,13 +14,13 @@ use crate::contract::hooks::{Hook, Hooks};
 use crate::node::log_limit::truncate;
 use crate::version::Version;
 
-/// The loaded plugins, in order. Immutable: a reload builds a new chain.
+/// The loaded plugins, in order. A chain is immutable, so a reload builds a new one.
 #[derive(Default)]
 pub struct Chain {
     pub(crate) plugins: Vec<Arc<Version>>,
-    /// A plugin can retry or set fallbacks.
+    /// Whether any plugin can retry or set fallbacks.
     pub(crate) may_reroute: bool,
-    /// A plugin lists `authenticate-replaces-request`.
+    /// Whether any plugin lists `authenticate-replaces-request`.
     pub(crate) has_waivers: bool,
 }
 
@@ -29,9 +29,9 @@ pub struct Chain {
 pub enum ListenOutcome {
     /// No plugin decided: none has `on-listen`, or they failed with `on_error: allow`.
     Unchecked,
-    /// Every plugin that was asked allows it.
+    /// Every plugin that was asked allows the listener.
     Allowed,
-    /// A plugin refused it, for this reason.
+    /// A plugin refused the listener, for this reason.
     Denied(String),
     /// A plugin with `on_error: deny` failed.
     Failed,
@@ -91,12 +91,12 @@ impl Chain {
         Hook::all().filter(|hook| matching().any(|plugin| plugin.hooks.contains(*hook))).collect()
     }
 
-    /// The names of the plugins that match this endpoint, in order. Ignores rerouting by earlier plugins.
+    /// The names of the plugins that match this endpoint, in order. Rerouting by earlier plugins is ignored.
     pub fn seeing(&self, endpoint: Option<&str>) -> Vec<String> {
         self.matching(endpoint.map(SmolStr::from).as_ref(), &[])
     }
 
-    /// Like [`Chain::seeing`], with the plugins of the endpoints that routes have led away from.
+    /// The names of the plugins that match this endpoint, or one of those in `via` whose routes led to it, in order.
     pub fn matching(&self, endpoint: Option<&SmolStr>, via: &[SmolStr]) -> Vec<String> {
         let matching = self.plugins.iter().filter(|plugin| plugin.matches_way(endpoint, via));
         matching.map(|plugin| plugin.config.name.clone()).collect()
@@ -105,7 +105,7 @@ impl Chain {
     /// Runs the `on-listen` hooks in order, until one refuses.
     pub async fn on_listen(&self, listener: &Listener) -> ListenOutcome {
         let mut outcome = ListenOutcome::Unchecked;
-        for plugin in self.plugins.iter().filter(|plugin| plugin.admits(&listener.endpoint)) {
+        for plugin in self.plugins.iter().filter(|plugin| plugin.decides_on_listener(&listener.endpoint)) {
             let call = plugin.call(Subject::of(Hook::Listen), |exports| exports.listen, (listener.clone(),));
             match plugin.settle(call.await) {
                 Ok(Some((Admission::Allow, _))) => outcome = ListenOutcome::Allowed,
@@ -113,6 +113,7 @@ impl Chain {
                     plugin.shared.denials.inc();
                     return ListenOutcome::Denied(truncate(&plugin.redact(&reason)).to_owned());
                 }
+                // The plugin failed, and `on_error: allow` skips it.
                 Ok(None) => {}
                 Err(_) => return ListenOutcome::Failed,
             }
@@ -120,14 +121,15 @@ impl Chain {
         outcome
     }
 
-    /// Runs each plugin's `on-unload`, unless that has happened. Returns `None` if none has the hook. For tools; a node
-    /// uses [`crate::Host::unload`].
+    /// Runs each plugin's `on-unload`, unless it has already run. Returns `None` if no plugin has the hook. This is for
+    /// tools; a node uses [`crate::Host::unload`].
     pub async fn on_unload(&self) -> Option<Result<(), PluginError>> {
         let plugins = self.plugins.iter().filter(|plugin| plugin.hooks.contains(Hook::Unload));
-        join_all(plugins.map(|plugin| plugin.unload())).await.into_iter().reduce(Result::and)
+        let results = join_all(plugins.map(|plugin| plugin.unload())).await;
+        results.into_iter().reduce(Result::and)
     }
 
-    /// Runs each plugin's `on-tick` once. For tools; a node ticks through [`crate::Host::watch`].
+    /// Runs each plugin's `on-tick` once. This is for tools; a node ticks through [`crate::Host::watch`].
     pub async fn on_tick(&self) -> Result<(), PluginError> {
         for plugin in self.plugins.iter().filter(|plugin| plugin.hooks.contains(Hook::Tick)) {
             plugin.tick().await?;
@@ -138,7 +140,7 @@ impl Chain {
 
 impl Version {
     /// Whether the plugin decides on listeners of this endpoint.
-    fn admits(&self, endpoint: &str) -> bool {
+    fn decides_on_listener(&self, endpoint: &str) -> bool {
         self.hooks.contains(Hook::Listen) && (self.matches(Some(endpoint)) || self.overlaps(endpoint))
     }
 
@@ -147,6 +149,8 @@ impl Version {
         let listener = fold_name(listener);
         let Some((tenant, suffix)) = listener.split_once('*') else { return false };
         self.config.endpoints.iter().map(|pattern| fold_name(pattern)).any(|pattern| {
+            // Only the literal text before the first wildcard and after the last is compared, which errs toward a
+            // match.
             let head = pattern.split(['*', '?']).next().unwrap_or_default();
             let tail = pattern.rsplit(['*', '?']).next().unwrap_or_default();
             (head.starts_with(tenant) || tenant.starts_with(head))
@@ -154,9 +158,11 @@ impl Version {
         })
     }
 
+    /// Calls `on-tick` once.
     pub(crate) async fn tick(&self) -> Result<(), PluginError> {
-        // Also excludes the call of an earlier version.
+        // All versions of a plugin share the lock, so this also waits for the call of an earlier version.
         let _exclusive = self.shared.tick_lock.lock().await;
-        self.settle(self.call(Subject::of(Hook::Tick), |exports| exports.tick, ()).await).map(drop)
+        let result = self.call(Subject::of(Hook::Tick), |exports| exports.tick, ()).await;
+        self.settle(result).map(drop)
     }
 }

@@ -139,7 +139,8 @@ fn default_timeout() -> HumanDuration {
     HumanDuration::millis(10)
 }
 
-/// A JavaScript instance grows to 24 MB before it is replaced. This is only a limit: Rust plugins use about 1 MB.
+/// The default limit leaves room for a JavaScript instance, which grows to 24 MB before it is replaced. Rust plugins
+/// use about 1 MB.
 fn default_memory() -> ByteSize {
     ByteSize(64 << 20)
 }
@@ -160,7 +161,7 @@ fn default_max_waiting() -> u32 {
     1024
 }
 
-/// A Rust instance has about 1 MiB, a JavaScript instance 10 to 24 MiB.
+/// The default total is shared by Rust instances of about 1 MiB each, and JavaScript instances of 10 to 24 MiB.
 fn default_max_waiting_memory() -> ByteSize {
     ByteSize(2 << 30)
 }
@@ -217,12 +218,12 @@ impl PluginConfig {
         matches!((Builtin::find(&self.path), Remote::parse(&self.path)), (Ok(None), Ok(None)))
     }
 
-    /// `path` without credentials or a query, for messages.
+    /// Returns `path` without credentials or a query, for messages.
     pub(crate) fn shown_path(&self) -> PathBuf {
-        Remote::parse(&self.path)
-            .ok()
-            .flatten()
-            .map_or_else(|| self.path.clone(), |remote| remote.to_string().into())
+        match Remote::parse(&self.path) {
+            Ok(Some(remote)) => remote.to_string().into(),
+            Ok(None) | Err(_) => self.path.clone(),
+        }
     }
 
     /// Maximum size of a body that the plugin generates, in bytes.
@@ -249,6 +250,7 @@ impl PluginConfig {
             let message = format!("max_instances add up to {total}, more than {MAX_CONFIGURED}");
             return Err(Invalid::new("plugins", message));
         }
+
         for (i, plugin) in plugins.iter().enumerate() {
             let key = |name: &str| format!("plugins[{i}].{name}");
             plugin.check().map_err(|(name, message)| Invalid::new(key(name), message))?;
@@ -266,26 +268,43 @@ impl PluginConfig {
         Ok(())
     }
 
+    /// Validates one plugin's own keys. The error holds the key and what is wrong with it.
     fn check(&self) -> Result<(), (&'static str, String)> {
+        self.check_name()?;
+        self.check_source()?;
+        if self.endpoints.is_empty() {
+            return Err(("endpoints", "matches nothing; leave it out to match every endpoint".into()));
+        }
+        self.check_limits()?;
+        self.init_text().map(drop).map_err(|message| ("config", message))
+    }
+
+    fn check_name(&self) -> Result<(), (&'static str, String)> {
         let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
         if self.name.is_empty() || self.name.len() > 64 || !self.name.chars().all(is_name_char) {
             return Err(("name", "must have 1 to 64 letters, digits and - _ .".into()));
         }
+        Ok(())
+    }
+
+    fn check_source(&self) -> Result<(), (&'static str, String)> {
         if self.path.as_os_str().is_empty() {
             return Err(("path", "must not be empty".into()));
         }
         Builtin::find(&self.path).map_err(|e| ("path", format!("{} {e}", self.path.display())))?;
         let digest = self.sha256.as_str();
-        if Remote::parse(&self.path).map_err(|e| ("path", e.to_string()))?.is_some() && digest.is_empty() {
+        let is_remote = Remote::parse(&self.path).map_err(|e| ("path", e.to_string()))?.is_some();
+        if is_remote && digest.is_empty() {
             let message = "is required for https:// and oci:// sources; `piko plugin pull` prints it";
             return Err(("sha256", message.into()));
         }
         if !digest.is_empty() && (digest.len() != 64 || !digest.chars().all(|c| c.is_ascii_hexdigit())) {
             return Err(("sha256", "must have 64 hexadecimal digits (sha256sum FILE)".into()));
         }
-        if self.endpoints.is_empty() {
-            return Err(("endpoints", "matches nothing; leave it out to match every endpoint".into()));
-        }
+        Ok(())
+    }
+
+    fn check_limits(&self) -> Result<(), (&'static str, String)> {
         if self.timeout.get().is_zero() || self.timeout.get() > MAX_TIMEOUT {
             return Err(("timeout", "must be more than 0 and at most 10s".into()));
         }
@@ -319,6 +338,6 @@ impl PluginConfig {
         if self.tick < HumanDuration::millis(100) {
             return Err(("tick", "must be at least 100ms".into()));
         }
-        self.init_text().map(drop).map_err(|message| ("config", message))
+        Ok(())
     }
 }

@@ -9,7 +9,8 @@ use crate::contract::overlay::{HeaderOverlay, LocalResponse};
 
 /// Checks that reads reflect the edits made so far, and that neither edits nor responses contain reserved headers.
 ///
-/// One operation per line: `=name value` sets, `+name value` appends, `-name` removes, `^name value` adds to the base.
+/// Each line is one operation: `=name value` sets, `+name value` appends, `-name` removes, and `^name value` adds to
+/// the base.
 pub fn plugin_edits(input: &[u8]) {
     let mut base = HeaderMap::new();
     let mut response_headers = Vec::new();
@@ -29,6 +30,7 @@ pub fn plugin_edits(input: &[u8]) {
             kind => edits.push((kind, name, value)),
         }
     }
+
     let mut overlay = HeaderOverlay::new(Arc::new(base.clone()));
     for (kind, name, value) in edits {
         let before = overlay.edits.len();
@@ -47,11 +49,13 @@ pub fn plugin_edits(input: &[u8]) {
         assert_eq!(overlay.first(&name), all.first().cloned(), "{name}");
         assert_eq!(overlay.list().len(), made.len());
     }
+
     assert!(overlay.edits.iter().all(|edit| {
         let mut alone = HeaderMap::new();
         edit.clone().apply(&mut alone);
         alone.keys().all(plugin_may_set)
     }));
+
     let status = u16::from(input.first().copied().unwrap_or_default()) * 4;
     if let Ok(response) =
         LocalResponse::check(Response { status, headers: response_headers, body: Vec::new() }, 0)

@@ -16,8 +16,8 @@ use crate::node::shared::Shared;
 /// The default cache directory: `$XDG_CACHE_HOME/piko/plugins` or `~/.cache/piko/plugins`. Returns `None` and logs a
 /// warning if it is unusable.
 pub fn default_cache() -> Option<PathBuf> {
-    let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
-    let base = set("XDG_CACHE_HOME").or_else(|| Some(set("HOME")?.join(".cache")))?;
+    let variable = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let base = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")))?;
     let dir = base.join("piko").join("plugins");
     match Cache::open(&dir) {
         Ok(_) => Some(dir),
@@ -37,10 +37,12 @@ pub async fn inspect(options: HostOptions, path: &Path) -> Result<ComponentInfo,
     let runtime = Runtime::new().map_err(|e| LoadError::Compile(format!("{e:#}")))?;
     let cache = options.cache.as_ref().and_then(|dir| Cache::open(dir).ok());
     let compiled = component::load(&runtime, cache.as_ref(), &source::read(path)?, "")?;
+
     let shared = Arc::new(Shared::new("plugin", options.environment()));
     let factory = Factory::new(compiled, shared, &PluginConfig::new("plugin", path))?;
     let _ticking = runtime.ticking();
     let hooks = factory.hooks().await?;
+
     let compiled = factory.compiled;
     let contract = compiled.contract.version();
     Ok(ComponentInfo {

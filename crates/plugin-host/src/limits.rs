@@ -32,8 +32,8 @@ pub(crate) const BYTES_PER_TIMEOUT: usize = 16 << 10;
 /// Maximum CPU time of a call, whatever its body.
 pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The wall-clock limit for a call with this CPU `timeout`, and for its wait for an instance. Generous, so that only an
-/// overloaded plugin reaches it, not a healthy one on a busy machine.
+/// The wall-clock limit for a call with this CPU `timeout`, and for its wait for an instance. It is generous, so that
+/// only an overloaded plugin reaches it, not a healthy one on a busy machine.
 pub(crate) fn wall_timeout(timeout: Duration) -> Duration {
     10 * timeout + Duration::from_secs(2)
 }

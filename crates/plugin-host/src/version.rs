@@ -22,6 +22,7 @@ use crate::contract::overlay::LocalResponse;
 use crate::instances::exports::{Export, Exports};
 use crate::instances::instance::{Factory, Instance};
 use crate::instances::pool::Pool;
+use crate::isolation::fairness::Client;
 use crate::load::cache::Cache;
 use crate::load::component::{self, CompiledPlugin, Contract, LoadError};
 use crate::load::engine::Runtime;
@@ -33,21 +34,23 @@ use crate::node::shared::{Cause, Shared};
 pub(crate) struct Version {
     pub(crate) config: PluginConfig,
     pub(crate) shared: Arc<Shared>,
-    /// `None` while the plugin loads in the background. Calls fail until then.
+    /// The instances, or `None` while the plugin loads in the background. Calls fail until then.
     pub(crate) pool: Option<Arc<Pool>>,
     pub(crate) hooks: Hooks,
     pub(crate) contract: Contract,
-    /// It imports `retry`, and has a hook that may call it.
+    /// Whether the plugin imports `retry`, and has a hook that may call it.
     pub(crate) may_retry: bool,
     /// The headers that no client may send to a service where `any_of` names the plugin, beyond its `copy_headers`.
     pub(crate) reserved_headers: ReservedHeaders,
-    /// Whether its `on-tick` task has been started.
+    /// Whether the version's `on-tick` task has been started.
     pub(crate) is_ticking: AtomicBool,
+    /// The token that is canceled once the version has been replaced.
     pub(crate) retired: CancellationToken,
-    /// The requests that it has seen and that are not complete. Tracked only if it has `on-unload`.
+    /// The requests that the version has seen and that are not complete. They are tracked only if it has `on-unload`.
     pub(crate) requests: TaskTracker,
+    /// Whether `on-unload` has been called.
     pub(crate) is_unloaded: AtomicBool,
-    /// Each pattern as written, and folded.
+    /// The patterns of `endpoints`, each as written and folded.
     endpoints: Vec<[WildMatch; 2]>,
 }
 
@@ -66,14 +69,17 @@ impl Version {
             let config = config.clone();
             // Compilation can take half a minute and must not block a worker.
             tokio::task::spawn_blocking(move || {
-                let bytes =
-                    downloaded.map_or_else(|| source::read(&config.path), |bytes| Ok(bytes.into()))?;
+                let bytes = match downloaded {
+                    Some(bytes) => bytes.into(),
+                    None => source::read(&config.path)?,
+                };
                 let compiled = component::load(&runtime, cache.as_deref(), &bytes, &config.sha256)?;
                 Factory::new(compiled, shared, &config)
             })
         };
         let factory = factory.await.map_err(|e| LoadError::Compile(e.to_string()))??;
         let pool = Pool::new(runtime, factory, &config).await?;
+
         let hooks = pool.hooks;
         let contract = pool.factory.compiled.contract;
         let may_retry = pool.factory.compiled.imports_retry
@@ -91,8 +97,11 @@ impl Version {
     /// A placeholder for a plugin that is not loaded yet. It is assumed to have every hook that admits something, so
     /// that nothing bypasses it.
     pub(crate) fn pending(shared: Arc<Shared>, config: PluginConfig) -> Version {
-        let listen = source::may_export_listen_hook(&config.path).then_some(Hook::Listen);
-        Version { hooks: listen.into_iter().chain([Hook::Request]).collect(), ..Version::new(config, shared) }
+        let mut hooks = vec![Hook::Request];
+        if source::may_export_listen_hook(&config.path) {
+            hooks.push(Hook::Listen);
+        }
+        Version { hooks: hooks.into_iter().collect(), ..Version::new(config, shared) }
     }
 
     fn new(config: PluginConfig, shared: Arc<Shared>) -> Version {
@@ -120,6 +129,7 @@ impl Version {
         Some(&self.pool.as_ref()?.factory.compiled)
     }
 
+    /// Stops the version's timer and retires its pool.
     pub(crate) fn retire(&self) {
         self.retired.cancel();
         if let Some(pool) = &self.pool {
@@ -172,20 +182,30 @@ impl Version {
         if let Some(hook) = hook {
             self.shared.called(hook, started.elapsed());
         }
+        if let Some(client) = client {
+            self.update_breaker(pool, client, result.as_ref().err().map(|failed| failed.cause));
+        }
+        result
+    }
+
+    /// Tells the circuit breaker how a client's call ended. `failure` is `None` if it succeeded.
+    fn update_breaker(&self, pool: &Pool, client: Client, failure: Option<Cause>) {
         let breaker = &pool.admission.breaker;
-        match (client, &result) {
-            (Some(client), Err(failed)) if failed.cause.costs_instance() => {
-                if breaker.failed(client) && self.shared.may_log() {
+        match failure {
+            Some(cause) if cause.costs_instance() => {
+                let has_opened = breaker.failed(client);
+                if has_opened && self.shared.may_log() {
                     warn!(
                         plugin = self.config.name,
                         "plugin keeps failing: circuit breaker opened for one client"
                     );
                 }
             }
-            (None, _) | (_, Err(Failed { cause: Cause::Open | Cause::Busy, .. })) => {}
-            (Some(client), _) => breaker.succeeded(client),
+            // The call got no instance, which says nothing about the client's requests.
+            Some(Cause::Open | Cause::Busy) => {}
+            // A hook that returns an error leaves its instance intact, so that counts as a success too.
+            _ => breaker.succeeded(client),
         }
-        result
     }
 
     /// Returns an instance that was pinned for a body which needs no transform.
@@ -235,12 +255,12 @@ impl Version {
         }
     }
 
-    /// Like [`Version::settle`], for a failure that rejects the request whatever `on_error` says.
+    /// Records a call's result like [`Version::settle`], but a failure rejects the request whatever `on_error` says.
     pub(crate) fn require<T>(&self, result: Result<T, Failed>) -> Result<T, PluginError> {
         self.settle(result)?.ok_or(PluginError::Failed)
     }
 
-    /// Warns of an eviction, and returns the failure of its message.
+    /// Logs that `what` was evicted, and returns the failure for the request or response that it belonged to.
     pub(crate) fn evicted(&self, what: &str) -> Failed {
         if self.shared.may_log() {
             warn!(

@@ -44,7 +44,7 @@ impl BackendConfig {
         self.parsed_url().map(drop)
     }
 
-    /// Returns `None` for an endpoint.
+    /// Parses and validates `url`. Returns `None` if the backend is an endpoint.
     pub(crate) fn parsed_url(&self) -> Result<Option<Url>, String> {
         if self.url.is_empty() {
             return Ok(None);

@@ -4,5 +4,5 @@
 #[allow(unreachable_pub, reason = "the generated bindings export it again")]
 pub struct RequestRes;
 /// The response handle.
-#[allow(unreachable_pub, reason = "as above")]
+#[allow(unreachable_pub, reason = "the generated bindings export it again")]
 pub struct ResponseRes;

@@ -16,39 +16,40 @@ use crate::contract::request_state::RequestState;
 /// The request as hooks see it.
 #[derive(Debug, Clone, Default)]
 pub struct RequestHead {
-    /// The method.
+    /// The request's method.
     pub method: Method,
-    /// Path and query, neither decoded nor normalized.
+    /// The path and query, neither decoded nor normalized.
     pub target: SmolStr,
     /// The client's `Host`, or `:authority` in HTTP/2.
     pub authority: SmolStr,
-    /// `http` or `https`, as used by the client.
+    /// The scheme that the client used: `http` or `https`.
     pub scheme: SmolStr,
-    /// The client's address. `None` if it is not known.
+    /// The client's address, or `None` if it is not known.
     pub client: Option<IpAddr>,
-    /// The protocol of a connection. `None` for an HTTP request.
+    /// The protocol of a connection, or `None` for an HTTP request.
     pub connection: Option<Protocol>,
     /// The client's TLS handshake with this node.
     pub tls: Option<Arc<TlsInfo>>,
-    /// The verified token's claims as a JSON object. `None` without a token.
+    /// The verified token's claims as a JSON object, or `None` without a token.
     pub claims: Option<Bytes>,
-    /// The token that those claims are from. Only a plugin with the grant sees it.
+    /// The verified token itself. Only a plugin with the `token` grant sees it.
     pub token: Option<Secret>,
     /// The request's tenant, which qualifies endpoint names from plugins. `None` is the default tenant.
     pub tenant: Option<SmolStr>,
-    /// The target endpoint after earlier plugins. `None` if none was named.
+    /// The target endpoint after earlier plugins, or `None` if none was named.
     pub endpoint: Option<SmolStr>,
     /// Endpoints whose routes forwarded the request. Their plugins also see it, so that a route cannot bypass one.
     pub via: Vec<SmolStr>,
     /// The request headers, including edits by earlier plugins.
     pub headers: Arc<HeaderMap>,
-    /// Values that hooks have stored. `None` until the first.
+    /// The values that hooks have stored, or `None` until the first is stored.
     pub state: Option<Arc<RequestState>>,
-    /// The configuration that admits the request. Plugins do not see it.
+    /// The generation of the configuration that admits the request. Plugins do not see it.
     pub generation: Option<Generation>,
 }
 
-/// Numbers the node's configurations. A request must not reach a tenant that took its ID in a later one.
+/// The sequence number of one of the node's configurations. A request must not reach a tenant that took over its
+/// tenant's ID in a later configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Generation(pub u64);
@@ -74,11 +75,11 @@ pub struct TlsInfo {
 /// The response as hooks see it.
 #[derive(Debug, Clone, Default)]
 pub struct ResponseHead {
-    /// 101, or 200 to 599.
+    /// The status, which is 101 or from 200 to 599.
     pub status: StatusCode,
     /// The endpoint that the request went to.
     pub endpoint: SmolStr,
-    /// The ID of the agent that has responded. `None` if no agent has.
+    /// The ID of the agent that has responded, or `None` if no agent has.
     pub upstream: Option<SmolStr>,
     /// The response headers, including edits by plugins that already saw the response.
     pub headers: Arc<HeaderMap>,

@@ -2,7 +2,8 @@
 
 use crate::contract::bindings::exports::lifecycle::HookSet;
 
-/// A function that a plugin may export. See wit/0.2/plugin.wit. It starts with the variants of [`crate::Hook`].
+/// A function that a plugin may export, as documented in wit/0.2/plugin.wit. The first variants must be those of
+/// [`crate::Hook`], in the same order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Hook {
     Request,
@@ -70,7 +71,7 @@ impl Hook {
 
 /// The name in `more-hooks` by which a plugin says that its `on-request` makes the same check as its `on-authenticate`.
 pub(crate) const AUTHENTICATE_REPLACES_REQUEST: &str = "authenticate-replaces-request";
-/// Its bit in [`Hooks`], which follows those of the hooks.
+/// The bit of [`AUTHENTICATE_REPLACES_REQUEST`] in [`Hooks`], which follows those of the hooks.
 const REPLACES_REQUEST_BIT: u16 = 1 << Hook::COUNT;
 
 /// A set of hooks.
@@ -135,8 +136,10 @@ impl FromIterator<crate::Hook> for Hooks {
 impl Hooks {
     /// The hooks whose flag is in `flags`, and those without a flag that `is_declared` accepts.
     pub(crate) fn declared(flags: HookSet, is_declared: impl Fn(Hook) -> bool) -> Hooks {
-        let has =
-            |hook, flag: Option<HookSet>| flag.map_or_else(|| is_declared(hook), |flag| flags.contains(flag));
+        let has = |hook, flag: Option<HookSet>| match flag {
+            Some(flag) => flags.contains(flag),
+            None => is_declared(hook),
+        };
         TABLE.iter().filter(|(hook, _, flag)| has(*hook, *flag)).map(|(hook, ..)| *hook).collect()
     }
 }

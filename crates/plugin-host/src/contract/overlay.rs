@@ -73,8 +73,9 @@ pub(crate) fn status(code: u16) -> Option<StatusCode> {
 /// A header map with one call's edits on top.
 #[derive(Default)]
 pub(crate) struct HeaderOverlay {
-    /// `None` between calls, which avoids allocating an empty map after each.
+    /// The headers before the call. It is `None` between calls, which avoids allocating an empty map after each.
     base: Option<Arc<HeaderMap>>,
+    /// An upper bound on the size of the edited head, in bytes.
     size: usize,
     pub(crate) edits: Vec<Edit>,
 }
@@ -85,7 +86,7 @@ impl HeaderOverlay {
         HeaderOverlay { size: base.iter().map(cost).sum(), base: Some(base), edits: Vec::new() }
     }
 
-    /// Releases the base, so that its owner can edit it without a copy.
+    /// Returns the edits and releases the base, so that its owner can apply them without a copy.
     pub(crate) fn into_edits(self) -> Vec<Edit> {
         self.edits
     }
@@ -104,6 +105,7 @@ impl HeaderOverlay {
         self.base.as_deref().unwrap_or_else(|| &EMPTY)
     }
 
+    /// The first value of a header, with the edits applied.
     pub(crate) fn first(&self, name: &str) -> Option<Vec<u8>> {
         if self.edits.is_empty() {
             return self.base().get(name).map(|value| value.as_bytes().to_vec());
@@ -111,12 +113,15 @@ impl HeaderOverlay {
         self.all(name).into_iter().next()
     }
 
+    /// All values of a header, with the edits applied.
     pub(crate) fn all(&self, name: &str) -> Vec<Vec<u8>> {
         let Ok(name) = HeaderName::try_from(name) else { return Vec::new() };
         let matching_edits = || self.edits.iter().filter(|edit| *edit.name() == name);
-        let replaced = matching_edits().any(|edit| edit.replaced().is_some());
-        let base = (!replaced).then(|| self.base().get_all(&name)).into_iter().flatten();
-        let mut values: Vec<_> = base.map(|value| value.as_bytes().to_vec()).collect();
+        let is_replaced = matching_edits().any(|edit| edit.replaced().is_some());
+        let mut values = Vec::new();
+        if !is_replaced {
+            values.extend(self.base().get_all(&name).iter().map(|value| value.as_bytes().to_vec()));
+        }
         for edit in matching_edits() {
             match edit {
                 Edit::Append(_, value) => values.push(value.as_bytes().to_vec()),
@@ -127,6 +132,7 @@ impl HeaderOverlay {
         values
     }
 
+    /// All headers, with the edits applied.
     pub(crate) fn list(&self) -> Vec<(String, Vec<u8>)> {
         let list = |headers: &HeaderMap| {
             headers
@@ -177,7 +183,7 @@ impl HeaderOverlay {
     }
 }
 
-/// The error's name in the contract. The generated `Debug` output includes its whole doc comment.
+/// The error's name in the contract. The generated `Debug` output would include its whole doc comment.
 fn error_name(error: EditError) -> &'static str {
     match error {
         EditError::InvalidName => "invalid-name",

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::contract::bindings::api::types::EditError;
 
+/// Maximum length of the key of a value or a log field, in bytes.
 const MAX_KEY: usize = 64;
 const MAX_VALUES: usize = 64;
 /// Maximum size of all values in bytes.
@@ -24,7 +25,7 @@ pub struct RequestState {
 }
 
 impl RequestState {
-    /// Takes over the entries of `other` that differ from `base`, as far as the limits allow.
+    /// Copies the entries of `other` that differ from `base`. Those that would exceed a limit are skipped.
     pub(crate) fn merge(&mut self, other: &RequestState, base: Option<&RequestState>) {
         for (key, value) in &other.values {
             if base.is_none_or(|base| base.values.get(key) != Some(value)) {

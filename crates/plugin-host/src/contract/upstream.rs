@@ -12,11 +12,11 @@ const MAX_ID: usize = 32;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChosenUpstream {
-    /// It has the form of an ID, but no agent need have it.
+    /// The chosen agent's ID. It is well formed, but there may be no such agent.
     pub id: SmolStr,
-    /// No other agent may serve the request.
+    /// Whether no other agent may serve the request.
     pub is_strict: bool,
-    /// The endpoint that the request had at the time.
+    /// The endpoint that the request had when the choice was made.
     endpoint: Option<SmolStr>,
 }
 

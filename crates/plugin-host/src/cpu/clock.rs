@@ -12,16 +12,17 @@ use crate::limits::{TICK, wall_timeout};
 thread_local! {
     /// The CPU time of this thread when it last resumed a call.
     static RESUMED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    /// Set when a call on this thread yields, as opposed to waiting for I/O.
+    /// Whether a call on this thread has just yielded, as opposed to waiting for I/O.
     static YIELDED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The running time of one call.
 pub(crate) struct CallClock {
     pub(crate) timeout: Duration,
+    /// When the call started, moved forward by the time that it has spent paused.
     started: Instant,
     slice: SliceStart,
-    /// CPU time since the first tick.
+    /// The CPU time charged since the first tick.
     ran: Duration,
 }
 
@@ -57,7 +58,8 @@ pub(crate) async fn yield_now() {
 /// Polls a call, and reports whether it yielded because it ran for too long.
 pub(crate) fn detect_yield<T>(poll: impl FnOnce() -> T) -> (T, bool) {
     YIELDED.set(false);
-    (poll(), YIELDED.get())
+    let polled = poll();
+    (polled, YIELDED.get())
 }
 
 impl CallClock {
@@ -70,7 +72,7 @@ impl CallClock {
         self.ran
     }
 
-    /// Called at each epoch tick while the call runs.
+    /// Charges the call for its last slice and decides how it goes on. Call it at each epoch tick while the call runs.
     pub(crate) fn on_tick(&mut self) -> TickAction {
         let slow = threads::is_slow();
         let action = self.decide(self.started.elapsed(), threads::cpu_time(), slow);
@@ -89,10 +91,12 @@ impl CallClock {
         Instant::now()
     }
 
+    /// Ends a pause, so that the wait does not count toward the wall-clock limit.
     pub(crate) fn resume(&mut self, paused: Instant) {
         self.started += paused.elapsed();
     }
 
+    /// Adds the CPU time from the start of the slice up to `cpu`, which is a reading of this thread's clock.
     fn charge(&mut self, cpu: Duration) {
         self.ran += match self.slice {
             SliceStart::Unmeasured => Duration::ZERO,
@@ -103,9 +107,10 @@ impl CallClock {
 
     fn decide(&mut self, elapsed: Duration, cpu: Duration, slow: bool) -> TickAction {
         self.charge(cpu);
-        // Half a tick, because a call that runs from one tick to the next is charged slightly less than a whole one.
+        // The threshold is half a tick, because a call that runs from one tick to the next is charged slightly less
+        // than a whole one.
         let is_long = self.ran > TICK / 2;
-        if self.ran >= self.timeout || is_long && elapsed >= wall_timeout(self.timeout) {
+        if self.ran >= self.timeout || (is_long && elapsed >= wall_timeout(self.timeout)) {
             return TickAction::TimedOut;
         }
         if slow || is_long {

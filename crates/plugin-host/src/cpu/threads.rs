@@ -30,19 +30,19 @@ pub(crate) fn cpu_time() -> Duration {
     Duration::try_from(time).unwrap_or_default()
 }
 
-/// Wall time, on platforms without a precise per-thread CPU clock.
+/// The elapsed wall time, which stands in on platforms without a precise per-thread CPU clock.
 #[cfg(not(unix))]
 pub(crate) fn cpu_time() -> Duration {
     static START: std::sync::LazyLock<std::time::Instant> = std::sync::LazyLock::new(std::time::Instant::now);
     START.elapsed()
 }
 
-/// Sleeps after a time slice. Blocks the whole thread, so its calls together use at most half a core.
+/// Sleeps after a time slice. This blocks the whole thread, so that its calls together use at most half a core.
 pub(crate) fn sleep_slice() {
     thread::sleep(SLICE);
 }
 
-/// One for every two cores.
+/// The number of slow threads: one for every two cores, and at least one.
 pub(crate) fn slow_thread_count() -> usize {
     (thread::available_parallelism().map_or(1, usize::from) / 2).max(1)
 }
@@ -62,7 +62,9 @@ pub(crate) fn slow_threads() -> std::io::Result<tokio::runtime::Runtime> {
 /// The half of the cores that a thread is pinned to.
 #[derive(Clone, Copy)]
 pub(crate) enum Half {
+    /// The cores of the slow threads.
     Slow,
+    /// The cores of the ticker.
     Clock,
 }
 
@@ -77,18 +79,20 @@ pub(crate) fn pin_to(half: Half) {
         Half::Slow => slow,
         Half::Clock => clock,
     };
-    let mut mine = CpuSet::new();
-    for &cpu in half {
-        mine.set(cpu);
-    }
     // A single core cannot be split.
-    if !half.is_empty() {
-        // If pinning is not permitted, slow calls may delay others for longer.
-        let _ = sched_setaffinity(None, &mine);
+    if half.is_empty() {
+        return;
     }
+
+    let mut cpus = CpuSet::new();
+    for &cpu in half {
+        cpus.set(cpu);
+    }
+    // If pinning is not permitted, slow calls may delay others for longer.
+    let _ = sched_setaffinity(None, &cpus);
 }
 
-/// No-op on other platforms. macOS does not support CPU affinity.
+/// Does nothing on other platforms. macOS does not support CPU affinity.
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn pin_to(_: Half) {}
 

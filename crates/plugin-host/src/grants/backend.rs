@@ -23,6 +23,7 @@ use crate::node::shared::Shared;
 /// Maximum size of the path and query that a plugin appends, in bytes.
 const MAX_PATH: usize = 8 << 10;
 
+/// A server or an endpoint that a plugin may call with `fetch`.
 pub(crate) struct Backend {
     name: String,
     target: Target,
@@ -38,7 +39,7 @@ enum Target {
 /// A validated request.
 pub(crate) struct Prepared {
     pub(crate) request: Request<Bytes>,
-    /// Set if identical requests may share a response.
+    /// The key under which identical requests share a response, if the plugin asked for that.
     pub(crate) digest: Option<Digest>,
 }
 
@@ -59,6 +60,7 @@ impl Backend {
         Ok(Backend { name: name.into(), target, timeout, shared: shared.clone() })
     }
 
+    /// Validates a plugin's request, and resolves its path against the backend's URL.
     pub(crate) fn prepare(
         &self,
         fetch: FetchRequest,
@@ -76,6 +78,8 @@ impl Backend {
         let uri = join(base, &fetch.path).and_then(|uri| uri.parse().ok());
         let uri = uri.ok_or(FetchError::InvalidRequest)?;
         let headers = checked_headers(fetch.headers).map_err(|_| FetchError::InvalidRequest)?;
+
+        // Only an endpoint can change its owner between configurations.
         let generation = match self.target {
             Target::Url(..) => None,
             Target::Endpoint(_) => generation,
@@ -83,6 +87,7 @@ impl Backend {
         let digest = fetch
             .coalesce
             .then(|| (digest(&self.name, &method, &fetch.path, &headers, &fetch.body), generation));
+
         let mut request = Request::new(fetch.body.into());
         if let Some(generation) = generation {
             request.extensions_mut().insert(generation);
@@ -93,6 +98,7 @@ impl Backend {
         Ok(Prepared { request, digest })
     }
 
+    /// Sends a prepared request, counts its result, and logs a failure.
     pub(crate) async fn send(self: Arc<Self>, request: Request<Bytes>) -> Fetched {
         let started = Instant::now();
         let result = match &self.target {
@@ -106,6 +112,7 @@ impl Backend {
                 tokio::time::timeout(self.timeout, response).await.unwrap_or(Err(SendError::Timeout))
             }
         };
+
         let label = match &result {
             Ok(_) => "ok",
             Err(SendError::Timeout) => "timeout",
@@ -136,24 +143,33 @@ fn join(base: Option<&Url>, suffix: &str) -> Option<String> {
     if !is_valid {
         return None;
     }
+
     let prefix = base.map_or("/", |base| &base[..url::Position::AfterPath]);
     let mut uri =
         if path.is_empty() { prefix.to_owned() } else { prefix.trim_end_matches('/').to_owned() + path };
-    for (n, query) in
-        base.and_then(Url::query).into_iter().chain([query]).filter(|q| !q.is_empty()).enumerate()
-    {
-        uri.push(if n == 0 { '?' } else { '&' });
-        uri.push_str(query);
+    let base_query = base.and_then(Url::query).unwrap_or_default();
+    let mut separator = '?';
+    for part in [base_query, query] {
+        if !part.is_empty() {
+            uri.push(separator);
+            uri.push_str(part);
+            separator = '&';
+        }
     }
     Some(uri)
 }
 
+/// Hashes a request. Each part is preceded by its length, so that different requests cannot yield the same input.
 fn digest(backend: &str, method: &Method, path: &str, headers: &HeaderMap, body: &[u8]) -> [u8; 32] {
     let headers = headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
     let parts =
         [backend.as_bytes(), method.as_str().as_bytes(), path.as_bytes(), body].into_iter().chain(headers);
-    let hash = |hasher: Sha256, part: &[u8]| hasher.chain_update(part.len().to_le_bytes()).chain_update(part);
-    parts.fold(Sha256::new(), hash).finalize().into()
+    let mut hasher = Sha256::new();
+    for part in parts {
+        hasher.update(part.len().to_le_bytes());
+        hasher.update(part);
+    }
+    hasher.finalize().into()
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ const MAX_AGE: Duration = Duration::from_secs(1);
 const MAX_KEPT: usize = 64;
 
 pub(crate) type Fetched = Result<Arc<Response<Bytes>>, SendError>;
-/// Equal for requests that may share a response.
+/// A key that is equal for requests that may share a response.
 pub(crate) type Digest = ([u8; 32], Option<Generation>);
 
 /// The coalesced requests of one plugin version.
@@ -61,8 +61,9 @@ pub(crate) struct Flight {
 #[derive(Default)]
 pub(crate) struct CallFlights {
     miss: Option<Miss>,
+    /// The flights that the call has joined. They stay open until it ends.
     awaited: Vec<Arc<Flight>>,
-    /// A call that repeats a request wants a newer response.
+    /// The requests that the call has made. If it repeats one, it wants a newer response.
     requested: Vec<Digest>,
 }
 
@@ -80,6 +81,7 @@ pub(crate) enum Joined {
 }
 
 impl CallFlights {
+    /// Notes that the call has missed the cache. Only its first miss counts.
     pub(crate) fn record_miss(&mut self, flights: &Arc<Flights>) {
         if self.miss.is_some() {
             return;
@@ -93,6 +95,7 @@ impl CallFlights {
     pub(crate) fn join(&mut self, flights: &Arc<Flights>, digest: Digest) -> Joined {
         let is_repeated = self.requested.contains(&digest);
         self.requested.push(digest);
+
         let mut table = flights.0.lock();
         if !is_repeated
             && let Some(miss) = &self.miss
@@ -100,12 +103,16 @@ impl CallFlights {
         {
             return Joined::Arrived(response);
         }
+
         let waiting = table.open.get(&digest).filter(|open| open.arrived.is_none());
-        let flight = waiting.and_then(|open| open.flight.upgrade()).unwrap_or_else(|| {
-            let flight = Arc::new(Flight { response: OnceCell::new(), flights: flights.clone(), digest });
-            table.open.insert(digest, OpenFlight { flight: Arc::downgrade(&flight), arrived: None });
-            flight
-        });
+        let flight = match waiting.and_then(|open| open.flight.upgrade()) {
+            Some(flight) => flight,
+            None => {
+                let flight = Arc::new(Flight { response: OnceCell::new(), flights: flights.clone(), digest });
+                table.open.insert(digest, OpenFlight { flight: Arc::downgrade(&flight), arrived: None });
+                flight
+            }
+        };
         self.awaited.push(flight.clone());
         Joined::InFlight(flight)
     }
@@ -150,7 +157,9 @@ impl Flight {
         let Some(open) = table.entry_of(self) else { return };
         match fetched {
             Ok(response) => open.arrived = Some(Arrived { response: response.clone(), at: Instant::now() }),
-            Err(_) => drop(table.open.remove(&self.digest)),
+            Err(_) => {
+                table.open.remove(&self.digest);
+            }
         }
     }
 }

@@ -1,5 +1,8 @@
 //! Everything outside the sandbox that the operator has granted to one plugin: backends, secrets, files and the
 //! client's token.
+//!
+//! This file loads the [`Grants`]. `backend` validates and sends a plugin's requests, and `coalesce` lets identical
+//! ones share a response.
 
 pub(crate) mod backend;
 pub(crate) mod coalesce;
@@ -31,13 +34,13 @@ pub(crate) struct Grants {
     pub(crate) secrets: HashMap<String, Bytes>,
     pub(crate) files: HashMap<String, Bytes>,
     reads_token: bool,
-    /// Belongs to the version, so that a changed backend or secret leaves no stale results.
+    /// The plugin's `cache`. It belongs to the version, so that a changed backend or secret leaves no stale results.
     pub(crate) cache: Memo,
     pub(crate) flights: Arc<Flights>,
 }
 
 impl Grants {
-    /// Reads the secrets and files, which blocks. The error names the key.
+    /// Reads the secrets and files, which blocks. An error names the configuration key.
     pub(crate) fn load(config: &PluginConfig, shared: &Arc<Shared>) -> Result<Grants, String> {
         let cache = Memo::new(usize::try_from(config.max_cache.0).unwrap_or(usize::MAX));
         let mut grants = Grants { cache, reads_token: config.token, ..Grants::default() };
@@ -68,11 +71,15 @@ impl Grants {
     pub(crate) fn redact<'a>(&self, text: &'a str, request: Option<&RequestHead>) -> Cow<'a, str> {
         let secrets = self.secrets.values().filter_map(|secret| str::from_utf8(secret).ok());
         let secrets = self.token(request).into_iter().chain(secrets);
-        // Line by line, because output is logged that way.
+        // Secrets are matched line by line, because output is logged that way.
         let lines = secrets.flat_map(str::lines).filter(|line| line.len() >= MIN_REDACTED);
-        lines.fold(text.into(), |text, line| {
-            if text.contains(line) { text.replace(line, piko_units::Secret::SHOWN).into() } else { text }
-        })
+        let mut redacted = Cow::Borrowed(text);
+        for line in lines {
+            if redacted.contains(line) {
+                redacted = Cow::Owned(redacted.replace(line, piko_units::Secret::SHOWN));
+            }
+        }
+        redacted
     }
 }
 

@@ -10,9 +10,9 @@ use crate::version::Version;
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct AuthMethods {
-    /// The name of each plugin, with a key that names it.
+    /// The name of each plugin that `any_of` names, with a configuration key that names it.
     pub named: BTreeMap<String, String>,
-    /// No entry from another source can name a further one.
+    /// Whether `named` is complete, which it is not if dynamic entries may name further plugins.
     pub is_complete: bool,
 }
 

@@ -1,4 +1,8 @@
 //! The plugin host, which owns the current chain and swaps in new versions once they are loaded.
+//!
+//! Start at [`Host::take`], which loads a plugin list, and [`Host::watch`], which follows its files. Each plugin of the
+//! list has a `slot`. `auth_methods` checks a new version, `tick` and `unload` run the hooks of its lifetime, and
+//! `status` reports on it.
 
 pub(crate) mod auth_methods;
 mod slot;
@@ -15,7 +19,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use piko_store::StoreHandle;
 use prometheus::Registry;
-use slot::{Files, Slot, fingerprint, slot};
+use slot::{PolledFiles, Slot, fingerprint, slot};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{info, warn};
@@ -94,13 +98,13 @@ pub enum HostError {
     /// A plugin failed to load, so the whole list was rejected.
     #[error("plugins[{index}].path: plugin {name:?}: {} {source}", path.display())]
     Plugin {
-        /// Its zero-based index in the list.
+        /// The plugin's zero-based index in the list.
         index: usize,
-        /// Its configured name.
+        /// The plugin's configured name.
         name: String,
-        /// Its file.
+        /// The plugin's file, or its URL without credentials.
         path: PathBuf,
-        /// The cause.
+        /// The reason that the plugin did not load.
         source: LoadError,
     },
 }
@@ -128,15 +132,17 @@ pub struct Host {
     runtime: Arc<Runtime>,
     cache: Option<Arc<Cache>>,
     env: Arc<Environment>,
+    /// The chain. A new plugin list replaces the outer pointer, and a changed file the inner one. See [`Host::live`].
     current: ArcSwap<ArcSwap<Chain>>,
     slots: Mutex<Vec<Slot>>,
-    /// What the current list was checked against. A new version of a plugin's file must pass too.
+    /// The methods that the current list was checked against. A new version of a plugin's file must pass that check
+    /// too.
     auth_methods: Mutex<AuthMethods>,
     /// The replaced versions that wait for their requests before `on-unload`.
     unloading: TaskTracker,
-    /// Ends that wait.
+    /// The signal for the replaced versions to stop waiting for their requests.
     shutdown: CancellationToken,
-    /// Serializes reloads.
+    /// The lock that serializes reloads.
     reloading: tokio::sync::Mutex<()>,
 }
 
@@ -198,7 +204,7 @@ impl Host {
         self.take_with_methods(plugins, AuthMethods::default(), when).await
     }
 
-    /// Like [`Host::take`], and refuses a list whose hooks do not fit the methods of `any_of`.
+    /// Replaces the plugin list like [`Host::take`], but refuses a list whose hooks do not fit the methods of `any_of`.
     pub async fn take_with_methods(
         &self,
         plugins: &[PluginConfig],
@@ -219,8 +225,9 @@ impl Host {
             // Fingerprint before reading, so `watch` notices a change in between.
             let last_seen = fingerprint(config, None);
             let before = old.iter().find(|slot| slot.version.config.name == config.name);
-            if let Some(same) =
-                before.filter(|slot| slot.version.config == *config && slot.last_seen == last_seen)
+            if let Some(same) = before
+                && same.version.config == *config
+                && same.last_seen == last_seen
             {
                 methods.check(&same.version).map_err(refused)?;
                 slots.push(same.clone());
@@ -234,6 +241,7 @@ impl Host {
             slots.push(slot(version, before, last_seen));
             loaded += 1;
         }
+
         let total = slots.len();
         *self.auth_methods.lock() = methods;
         self.swap(slots, Arc::default()).await;
@@ -242,42 +250,38 @@ impl Host {
 
     /// Reloads plugins whose files change, retries failed downloads and runs `on-tick`, until stopped.
     pub async fn watch(self: Arc<Self>, stop: CancellationToken) {
-        let mut seen: Vec<(String, Option<Files>)> = Vec::new();
+        let mut previous_poll: Vec<PolledFiles> = Vec::new();
         loop {
-            for version in &self.current().plugins {
-                tick::ensure_started(version, &stop);
-                if let Some(pool) = &version.pool {
-                    pool.maintain();
-                }
-            }
+            self.maintain(&stop);
             if stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_none() {
                 return;
             }
+
             let slots = self.slots.lock().clone();
-            let now: Vec<_> = slots
-                .iter()
-                .map(|slot| {
-                    let config = &slot.version.config;
-                    let known = seen
-                        .iter()
-                        .find(|(name, _)| *name == config.name)
-                        .and_then(|(_, known)| known.as_ref());
-                    (config.name.clone(), fingerprint(config, known))
-                })
-                .collect();
-            for (slot, files) in slots.iter().zip(&now) {
-                // Skip deleted files, and files that are still being written and so differ from the last poll.
-                let stable = seen.contains(files) || slot.is_pending();
-                if files.1.is_some() && (files.1 != slot.last_seen && stable || slot.is_retry_due()) {
+            let poll: Vec<_> =
+                slots.iter().map(|slot| PolledFiles::of(&slot.version.config, &previous_poll)).collect();
+            for (slot, polled) in slots.iter().zip(&poll) {
+                if slot.needs_reload(polled, &previous_poll) {
                     let load = self.reload_file(&slot.version.config.name);
                     // Compilation may outlast the shutdown grace period.
                     stop.run_until_cancelled(load).await;
                 }
             }
-            seen = now;
+            previous_poll = poll;
         }
     }
 
+    /// Starts the `on-tick` timers of new versions, and maintains each pool of instances.
+    fn maintain(&self, stop: &CancellationToken) {
+        for version in &self.current().plugins {
+            tick::ensure_started(version, stop);
+            if let Some(pool) = &version.pool {
+                pool.maintain();
+            }
+        }
+    }
+
+    /// Loads a plugin's files again. If the new version is refused, the old one keeps running.
     async fn reload_file(&self, name: &str) {
         let _guard = self.reloading.lock().await;
         let mut slots = self.slots.lock().clone();
@@ -287,6 +291,7 @@ impl Host {
         // Fingerprint before reading, as in `take`.
         let last_seen = fingerprint(&before.version.config, None);
         let methods = self.auth_methods.lock().clone();
+
         match self.load(&before.version.config, &methods, Some(&before), When::Reload).await {
             Ok(version) => slots[at] = slot(version, Some(&before), last_seen),
             Err(e) => {
@@ -304,7 +309,7 @@ impl Host {
         self.swap(slots, self.live()).await;
     }
 
-    /// Boxed, so that the loader is compiled only in this crate.
+    /// Loads and checks a new version. The future is boxed, so that the loader is compiled only in this crate.
     fn load<'a>(
         &'a self,
         config: &'a PluginConfig,
@@ -336,35 +341,48 @@ impl Host {
         Slot { version, number: 0, last_seen: None, refused: None, retry: None }
     }
 
+    /// Publishes the chain of `slots` through `live`, retires the versions that it replaces, and prunes the cache.
     async fn swap(&self, slots: Vec<Slot>, live: Arc<ArcSwap<Chain>>) {
         let plugins: Vec<_> = slots.iter().map(|slot| slot.version.clone()).collect();
         let digest = |version: &Arc<Version>| Some(version.compiled()?.digest.clone());
-        // `None` while a plugin is pending, since its digest is not known yet.
-        let running: Option<Vec<_>> = plugins.iter().map(digest).collect();
+        // This is `None` while a plugin is pending, since its digest is not known yet.
+        let running_digests: Option<Vec<_>> = plugins.iter().map(digest).collect();
+
         let before = std::mem::replace(&mut *self.slots.lock(), slots);
         let chain = Arc::new(Chain::new(plugins));
         live.store(chain.clone());
         self.current.store(live);
-        let runs = |slot: &&Slot| chain.plugins.iter().any(|version| Arc::ptr_eq(version, &slot.version));
-        for replaced in before.iter().filter(|slot| !runs(slot)) {
-            let version = replaced.version.clone();
-            let shutdown = self.shutdown.clone();
-            if !version.hooks.contains(Hook::Unload) {
-                version.retire();
-                continue;
+
+        for slot in &before {
+            let is_replaced = !chain.plugins.iter().any(|version| Arc::ptr_eq(version, &slot.version));
+            if is_replaced {
+                self.retire(slot.version.clone());
             }
-            version.retired.cancel();
-            let unload = async move {
-                shutdown.run_until_cancelled(tokio::time::timeout(DRAIN_TIMEOUT, version.drained())).await;
-                let _ = version.unload().await;
-                version.retire();
-            };
-            self.unloading.spawn_on(unload, &self.env.runtime);
         }
-        if let Some((cache, running)) = self.cache.clone().zip(running) {
+
+        if let Some(cache) = self.cache.clone()
+            && let Some(running) = running_digests
+        {
             let runtime = self.runtime.clone();
             let _ = tokio::task::spawn_blocking(move || cache.prune(&runtime.engine, &running)).await;
         }
+    }
+
+    /// Retires a replaced version. One that has `on-unload` first waits for its requests, and then runs that hook.
+    fn retire(&self, version: Arc<Version>) {
+        if !version.hooks.contains(Hook::Unload) {
+            version.retire();
+            return;
+        }
+        version.retired.cancel();
+        let shutdown = self.shutdown.clone();
+        let unload = async move {
+            shutdown.run_until_cancelled(tokio::time::timeout(DRAIN_TIMEOUT, version.drained())).await;
+            // A failure has been logged and counted.
+            let _ = version.unload().await;
+            version.retire();
+        };
+        self.unloading.spawn_on(unload, &self.env.runtime);
     }
 }
 

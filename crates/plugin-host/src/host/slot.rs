@@ -16,6 +16,24 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_sec
 /// The fingerprints of a plugin's component, secrets and data files.
 pub(super) type Files = Vec<Fingerprint>;
 
+/// A plugin's files as one poll found them.
+#[derive(PartialEq)]
+pub(super) struct PolledFiles {
+    plugin: String,
+    /// The fingerprints, or `None` if a file does not exist.
+    files: Option<Files>,
+}
+
+impl PolledFiles {
+    /// Polls a plugin's files. The previous poll saves reading those that are untouched.
+    pub(super) fn of(config: &PluginConfig, previous_poll: &[PolledFiles]) -> PolledFiles {
+        let previous = previous_poll.iter().find(|polled| polled.plugin == config.name);
+        let known = previous.and_then(|polled| polled.files.as_ref());
+        PolledFiles { plugin: config.name.clone(), files: fingerprint(config, known) }
+    }
+}
+
+/// One entry of the plugin list.
 #[derive(Clone)]
 pub(super) struct Slot {
     pub(super) version: Arc<Version>,
@@ -23,9 +41,9 @@ pub(super) struct Slot {
     pub(super) number: u64,
     /// The last files seen, whether or not they loaded.
     pub(super) last_seen: Option<Files>,
-    /// The reason that file was rejected.
+    /// The reason that the last files seen were rejected.
     pub(super) refused: Option<String>,
-    /// Set after a failed download, which no file change would repeat.
+    /// The next attempt after a failed download, which no file change would trigger.
     pub(super) retry: Option<Retry>,
 }
 
@@ -36,20 +54,36 @@ pub(super) struct Retry {
 }
 
 impl Slot {
+    /// Whether to load the plugin again, because its files have changed or a download is to be retried.
+    pub(super) fn needs_reload(&self, polled: &PolledFiles, previous_poll: &[PolledFiles]) -> bool {
+        if polled.files.is_none() {
+            return false;
+        }
+        // A file that is still being written differs from the previous poll.
+        let is_stable = previous_poll.contains(polled) || self.is_pending();
+        let has_changed = polled.files != self.last_seen;
+        (has_changed && is_stable) || self.is_retry_due()
+    }
+
     /// Whether the first load is still pending.
-    pub(super) fn is_pending(&self) -> bool {
+    fn is_pending(&self) -> bool {
         self.version.pool.is_none() && self.refused.is_none()
     }
 
-    pub(super) fn is_retry_due(&self) -> bool {
+    fn is_retry_due(&self) -> bool {
         self.retry.is_some_and(|retry| retry.at <= Instant::now())
     }
 
     /// Records a failed load. The current version stays.
     pub(super) fn refuse(self, error: &LoadError, last_seen: Option<Files>) -> Slot {
-        let mut backoff = self.retry.map_or(BACKOFF, |retry| retry.backoff);
-        let retry = matches!(error, LoadError::Remote(_))
-            .then(|| Retry { at: Instant::now() + backoff.next_delay(), backoff });
+        let retry = match error {
+            LoadError::Remote(_) => {
+                let mut backoff = self.retry.map_or(BACKOFF, |retry| retry.backoff);
+                let at = Instant::now() + backoff.next_delay();
+                Some(Retry { at, backoff })
+            }
+            _ => None,
+        };
         Slot { last_seen, refused: Some(error.to_string()), retry, ..self }
     }
 }

@@ -25,8 +25,8 @@ pub struct PluginStatus {
     /// The number of versions loaded since the node started.
     version: u64,
     digest: String,
-    /// `active`, `failing` (circuit breaker open for a client), `stale` (a newer file was rejected), `loading` (not compiled yet) or
-    /// `refused` (no file has loaded).
+    /// The plugin's state: `active`, `failing` (circuit breaker open for a client), `stale` (a newer file was
+    /// rejected), `loading` (not compiled yet) or `refused` (no file has loaded).
     state: &'static str,
     size: usize,
     hooks: Vec<&'static str>,
@@ -72,15 +72,7 @@ impl Host {
                 path: version.config.shown_path().display().to_string(),
                 version: slot.number,
                 digest: compiled.map(|compiled| compiled.digest.clone()).unwrap_or_default(),
-                state: match (compiled, &slot.refused) {
-                    (None, None) => "loading",
-                    (None, Some(_)) => "refused",
-                    (Some(_), _) if version.pool.iter().any(|pool| pool.admission.breaker.is_open()) => {
-                        "failing"
-                    }
-                    (Some(_), Some(_)) => "stale",
-                    (Some(_), None) => "active",
-                },
+                state: state_of(slot),
                 size: compiled.map_or(0, |compiled| compiled.size),
                 hooks: version.hooks.names(),
                 contract: compiled.map(|compiled| compiled.contract.version()),
@@ -104,6 +96,18 @@ impl Host {
     }
 }
 
+/// The value of [`PluginStatus::state`].
+fn state_of(slot: &Slot) -> &'static str {
+    match (&slot.version.pool, &slot.refused) {
+        (None, None) => "loading",
+        (None, Some(_)) => "refused",
+        (Some(pool), _) if pool.admission.breaker.is_open() => "failing",
+        (Some(_), Some(_)) => "stale",
+        (Some(_), None) => "active",
+    }
+}
+
+/// The patterns that match no endpoint with an upstream.
 fn unmatched(patterns: &[String], directory: &dyn Directory) -> Vec<String> {
     let is_matched = |pattern: &str| {
         // `upstreams` also covers names that a wildcard listener serves.

@@ -23,14 +23,23 @@ impl Version {
         self.requests.wait().await;
     }
 
-    /// Calls `on-unload`, unless that has happened.
+    /// Calls `on-unload`, if the version has that hook and it has not been called yet.
     pub(crate) async fn unload(&self) -> Result<(), PluginError> {
-        if !self.hooks.contains(Hook::Unload) || self.is_unloaded.swap(true, Relaxed) {
+        if !self.hooks.contains(Hook::Unload) {
             return Ok(());
         }
+        let was_unloaded = self.is_unloaded.swap(true, Relaxed);
+        if was_unloaded {
+            return Ok(());
+        }
+
         let call = self.call(Subject::of(Hook::Unload), |exports| exports.unload, ());
-        let late =
-            |_| Err(Failed::new(Cause::Deadline, format!("on-unload took longer than {UNLOAD_TIMEOUT:?}")));
-        self.settle(timeout(UNLOAD_TIMEOUT, call).await.unwrap_or_else(late)).map(drop)
+        let result = match timeout(UNLOAD_TIMEOUT, call).await {
+            Ok(result) => result,
+            Err(_) => {
+                Err(Failed::new(Cause::Deadline, format!("on-unload took longer than {UNLOAD_TIMEOUT:?}")))
+            }
+        };
+        self.settle(result).map(drop)
     }
 }

@@ -16,27 +16,45 @@ use crate::isolation::fairness::Client;
 const FAILURE_THRESHOLD: u32 = 5;
 /// How long a failure counts.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Bounds the clients that are tracked. Further ones still get only their share of the instances.
+/// The maximum number of clients to track. Further ones still get only their share of the instances.
 const MAX_CLIENTS: usize = 4096;
 
+/// The recent failures of one plugin version's calls, by client.
 #[derive(Default)]
 pub(crate) struct Breaker {
-    /// Each client's consecutive failures, and the time of the last.
-    failures: Mutex<HashMap<Client, (u32, Instant)>>,
-    /// Spares the calls of a healthy plugin the lock.
+    failures: Mutex<HashMap<Client, Streak>>,
+    /// Whether `failures` may have entries. It spares the calls of a healthy plugin the lock.
     has_failures: AtomicBool,
+}
+
+/// One client's consecutive failures.
+struct Streak {
+    count: u32,
+    last_failure: Instant,
+}
+
+impl Streak {
+    fn is_recent(&self) -> bool {
+        self.last_failure.elapsed() < WINDOW
+    }
+
+    fn opens_breaker(&self) -> bool {
+        self.count >= FAILURE_THRESHOLD && self.is_recent()
+    }
 }
 
 impl Breaker {
     pub(crate) fn is_open_for(&self, client: Client) -> bool {
-        self.has_failures.load(Relaxed) && self.failures.lock().get(&client).is_some_and(is_open)
+        self.has_failures.load(Relaxed)
+            && self.failures.lock().get(&client).is_some_and(Streak::opens_breaker)
     }
 
-    /// Whether it is open for any client.
+    /// Whether the breaker is open for any client.
     pub(crate) fn is_open(&self) -> bool {
-        self.failures.lock().values().any(is_open)
+        self.failures.lock().values().any(Streak::opens_breaker)
     }
 
+    /// Records a success, which ends the client's streak of failures.
     pub(crate) fn succeeded(&self, client: Client) {
         if self.has_failures.load(Relaxed) {
             self.failures.lock().remove(&client);
@@ -46,26 +64,21 @@ impl Breaker {
     /// Records a failure. Returns `true` if it opened the breaker.
     pub(crate) fn failed(&self, client: Client) -> bool {
         let mut failures = self.failures.lock();
-        let earlier =
-            failures.get(&client).map(|(count, last)| if last.elapsed() < WINDOW { *count } else { 0 });
-        if earlier.is_none() && failures.len() >= MAX_CLIENTS {
-            return false;
-        }
-        let count = earlier.unwrap_or_default().saturating_add(1);
-        failures.insert(client, (count, Instant::now()));
+        let count = match failures.get(&client) {
+            Some(streak) if streak.is_recent() => streak.count.saturating_add(1),
+            None if failures.len() >= MAX_CLIENTS => return false,
+            _ => 1,
+        };
+        failures.insert(client, Streak { count, last_failure: Instant::now() });
         self.has_failures.store(true, Relaxed);
         count == FAILURE_THRESHOLD
     }
 
     pub(crate) fn remove_expired(&self) {
         let mut failures = self.failures.lock();
-        failures.retain(|_, (_, last)| last.elapsed() < WINDOW);
+        failures.retain(|_, streak| streak.is_recent());
         self.has_failures.store(!failures.is_empty(), Relaxed);
     }
-}
-
-fn is_open((count, last): &(u32, Instant)) -> bool {
-    *count >= FAILURE_THRESHOLD && last.elapsed() < WINDOW
 }
 
 #[cfg(test)]

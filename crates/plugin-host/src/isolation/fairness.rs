@@ -20,7 +20,7 @@ impl Client {
 /// A semaphore that serves waiting clients round-robin, however many calls each has queued.
 pub(crate) struct FairQueue {
     permits: Arc<Semaphore>,
-    /// Only the holder of a client's lock waits for a permit.
+    /// A lock for each client that has calls in the queue. Only the holder of that lock waits for a permit.
     turns: Mutex<HashMap<Client, Arc<tokio::sync::Mutex<()>>>>,
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct FairQueue {
 struct Queued<'a> {
     queue: &'a FairQueue,
     client: Client,
-    /// `None` only during drop.
+    /// The client's lock. It is `None` only during drop.
     turn: Option<Arc<tokio::sync::Mutex<()>>>,
 }
 
@@ -41,12 +41,16 @@ impl FairQueue {
         self.permits.clone().try_acquire_owned().ok()
     }
 
-    /// Returns `None` at once if the client already has `max_queued` calls in the queue.
+    /// Waits for a permit. Returns `None` at once if the client already has `max_queued` calls in the queue.
     pub(crate) async fn acquire(&self, client: Client, max_queued: usize) -> Option<OwnedSemaphorePermit> {
-        let queued =
-            Queued { queue: self, client, turn: Some(self.turns.lock().entry(client).or_default().clone()) };
+        let turn = self.turns.lock().entry(client).or_default().clone();
+        let queued = Queued { queue: self, client, turn: Some(turn) };
+        let turn = queued.turn.as_ref()?;
         // One reference is the map's, and one this call's.
-        let turn = queued.turn.as_ref().filter(|turn| Arc::strong_count(turn) - 2 < max_queued)?;
+        let already_queued = Arc::strong_count(turn) - 2;
+        if already_queued >= max_queued {
+            return None;
+        }
         let _turn = turn.lock().await;
         self.permits.clone().acquire_owned().await.ok()
     }
@@ -55,7 +59,9 @@ impl FairQueue {
 impl Drop for Queued<'_> {
     fn drop(&mut self) {
         let mut turns = self.queue.turns.lock();
-        if self.turn.take().is_some_and(|turn| Arc::strong_count(&turn) == 2) {
+        let Some(turn) = self.turn.take() else { return };
+        // If only the map shares the lock, this was the client's last call in the queue.
+        if Arc::strong_count(&turn) == 2 {
             turns.remove(&self.client);
         }
     }
@@ -75,7 +81,10 @@ struct Held {
 }
 
 /// A permit of a [`FairLimit`].
-pub(crate) struct FairPermit(Arc<FairLimit>, Client);
+pub(crate) struct FairPermit {
+    limit: Arc<FairLimit>,
+    client: Client,
+}
 
 impl FairLimit {
     pub(crate) fn new(max: u32) -> Arc<FairLimit> {
@@ -86,7 +95,7 @@ impl FairLimit {
         self.try_acquire_if(client, |_| true)
     }
 
-    /// `allows` learns whether the client may use a reserve.
+    /// Takes a permit if one is free and `allows` agrees. `allows` is told whether the client may use a reserve.
     pub(crate) fn try_acquire_if(
         self: &Arc<Self>,
         client: Client,
@@ -100,16 +109,17 @@ impl FairLimit {
         }
         held.total += 1;
         held.by_client.insert(client, own + 1);
-        Some(FairPermit(self.clone(), client))
+        Some(FairPermit { limit: self.clone(), client })
     }
 }
 
 impl Drop for FairPermit {
     fn drop(&mut self) {
-        let mut held = self.0.held.lock();
+        let mut held = self.limit.held.lock();
         held.total -= 1;
-        if let Some(own @ 2..) = held.by_client.remove(&self.1) {
-            held.by_client.insert(self.1, own - 1);
+        let own = held.by_client.remove(&self.client).unwrap_or_default();
+        if own > 1 {
+            held.by_client.insert(self.client, own - 1);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! What waits on a client, and is evicted when a limit is reached. That is fair even if all clients share an address.
+//! The instances and buffered bodies that wait on a client, and are evicted when a limit is reached. Eviction is fair
+//! even if all clients share an address.
 
 use std::any::Any;
 use std::cmp::Reverse;
@@ -15,18 +16,29 @@ use crate::isolation::fairness::Client;
 
 /// The instances of a node that wait for the next chunk of a body.
 #[derive(Default)]
-pub(crate) struct Parking(Mutex<(u64, BTreeMap<u64, Waiting>)>);
+pub(crate) struct Parking(Mutex<Instances>);
+
+#[derive(Default)]
+struct Instances {
+    last_key: u64,
+    /// The parked instances. Keys only grow, so the first has waited longest.
+    by_key: BTreeMap<u64, Waiting>,
+}
 
 struct Waiting {
-    /// Its type is erased, since an instance in turn holds this.
+    /// The instance. Its type is erased, since an instance in turn holds the [`Parking`].
     instance: Box<dyn Any + Send>,
     plugin: SmolStr,
     client: Client,
+    /// The task to wake if the instance is evicted.
     owner: Option<Waker>,
 }
 
-/// An instance in the [`Parking`]. Dropping this drops it.
-pub(crate) struct Parked(Arc<Parking>, u64);
+/// A handle to an instance in the [`Parking`]. Dropping the handle drops the instance.
+pub(crate) struct Parked {
+    parking: Arc<Parking>,
+    key: u64,
+}
 
 impl Parking {
     pub(crate) fn park(
@@ -35,24 +47,21 @@ impl Parking {
         plugin: SmolStr,
         client: Client,
     ) -> Parked {
-        let (last, all) = &mut *self.0.lock();
-        *last += 1;
-        all.insert(*last, Waiting { instance, plugin, client, owner: None });
-        Parked(self.clone(), *last)
+        let mut parked = self.0.lock();
+        parked.last_key += 1;
+        let key = parked.last_key;
+        parked.by_key.insert(key, Waiting { instance, plugin, client, owner: None });
+        Parked { parking: self.clone(), key }
     }
 
-    /// Drops the instance that has waited longest, of the client with the most. Returns `false` if there is none.
+    /// Drops the longest-waiting instance of the client that has the most, among the instances of `plugin`, or of all
+    /// plugins for `None`. Returns `false` if there is none.
     pub(crate) fn evict(&self, plugin: Option<&str>) -> bool {
         let mut parked = self.0.lock();
-        let mut clients = HashMap::<Client, (usize, Reverse<u64>)>::new();
-        for (key, waiting) in
-            parked.1.iter().filter(|(_, waiting)| plugin.is_none_or(|name| waiting.plugin == name))
-        {
-            clients.entry(waiting.client).or_insert((0, Reverse(*key))).0 += 1;
-        }
-        let evicted = clients.into_values().max().and_then(|(_, Reverse(key))| parked.1.remove(&key));
+        let Some(key) = parked.next_to_evict(plugin) else { return false };
+        let Some(evicted) = parked.by_key.remove(&key) else { return false };
+        // The instance is dropped, and its owner woken, outside the lock.
         drop(parked);
-        let Some(evicted) = evicted else { return false };
         if let Some(owner) = &evicted.owner {
             owner.wake_by_ref();
         }
@@ -60,14 +69,35 @@ impl Parking {
     }
 }
 
+impl Instances {
+    /// The key of the instance that [`Parking::evict`] drops.
+    fn next_to_evict(&self, plugin: Option<&str>) -> Option<u64> {
+        let mut clients = HashMap::<Client, (usize, u64)>::new();
+        for (&key, waiting) in &self.by_key {
+            if plugin.is_none_or(|name| waiting.plugin == name) {
+                let (count, _oldest_key) = clients.entry(waiting.client).or_insert((0, key));
+                *count += 1;
+            }
+        }
+        let (_, key) =
+            clients.into_values().max_by_key(|&(count, oldest_key)| (count, Reverse(oldest_key)))?;
+        Some(key)
+    }
+}
+
 impl Parked {
-    /// Has `owner` woken on eviction. Returns `false` if that has happened.
+    /// Arranges for `owner` to be woken on eviction. Returns `false` if the instance has already been evicted.
     pub(crate) fn watch(&self, owner: &Waker) -> bool {
-        self.0.0.lock().1.get_mut(&self.1).map(|waiting| waiting.owner = Some(owner.clone())).is_some()
+        let mut parked = self.parking.0.lock();
+        let Some(waiting) = parked.by_key.get_mut(&self.key) else { return false };
+        waiting.owner = Some(owner.clone());
+        true
     }
 
+    /// Takes the instance back. Returns `None` if it has been evicted or taken.
     pub(crate) fn take(&self) -> Option<Box<dyn Any + Send>> {
-        Some(self.0.0.lock().1.remove(&self.1)?.instance)
+        let waiting = self.parking.0.lock().by_key.remove(&self.key)?;
+        Some(waiting.instance)
     }
 }
 
@@ -85,9 +115,16 @@ pub(crate) struct Buffers {
 
 #[derive(Default)]
 struct Held {
-    last: u64,
+    last_key: u64,
     total: usize,
-    bodies: HashMap<u64, (usize, Instant, CancellationToken)>,
+    bodies: HashMap<u64, Body>,
+}
+
+struct Body {
+    size: usize,
+    /// When `size` was last recorded.
+    grown_at: Instant,
+    evicted: CancellationToken,
 }
 
 /// One body's part of the [`Buffers`].
@@ -102,43 +139,50 @@ impl Buffers {
         Arc::new(Buffers { max, held: Mutex::default() })
     }
 
+    /// Registers a body that has no bytes yet.
     pub(crate) fn enter(self: &Arc<Self>) -> Buffer {
         let held = &mut *self.held.lock();
         let evicted = CancellationToken::new();
-        held.last += 1;
-        held.bodies.insert(held.last, (0, Instant::now(), evicted.clone()));
-        Buffer { all: self.clone(), key: held.last, evicted }
+        held.last_key += 1;
+        held.bodies
+            .insert(held.last_key, Body { size: 0, grown_at: Instant::now(), evicted: evicted.clone() });
+        Buffer { all: self.clone(), key: held.last_key, evicted }
     }
 }
 
 impl Held {
     fn remove(&mut self, key: u64) {
-        if let Some((bytes, _, evicted)) = self.bodies.remove(&key) {
-            self.total -= bytes;
-            evicted.cancel();
+        if let Some(body) = self.bodies.remove(&key) {
+            self.total -= body.size;
+            body.evicted.cancel();
         }
+    }
+
+    /// The key of the body with the largest product of its size and the time since it last grew.
+    fn most_stalled(&self, now: Instant) -> Option<u64> {
+        let score = |body: &Body| body.size as u128 * (1 + (now - body.grown_at).as_millis());
+        self.bodies.iter().max_by_key(|(_, body)| score(body)).map(|(key, _)| *key)
     }
 }
 
 impl Buffer {
-    /// Returns the function that records its size. Over the limit, that evicts by bytes × time since they last grew.
+    /// Returns a function that records the body's size. While the total is over the limit, that function evicts the
+    /// most stalled body, which may be this one.
     pub(crate) fn meter(&self) -> impl Fn(usize) + use<> {
         let all = self.all.clone();
         let key = self.key;
         move |bytes| {
             let held = &mut *all.held.lock();
             let now = Instant::now();
-            let Some((size, grown, _)) = held.bodies.get_mut(&key) else { return };
-            held.total = held.total - *size + bytes;
-            *size = bytes;
-            *grown = now;
+            let Some(body) = held.bodies.get_mut(&key) else { return };
+            held.total = held.total - body.size + bytes;
+            body.size = bytes;
+            body.grown_at = now;
+
             while held.total > all.max
-                && let Some((&key, _)) = held
-                    .bodies
-                    .iter()
-                    .max_by_key(|(_, (size, grown, _))| *size as u128 * (1 + (now - *grown).as_millis()))
+                && let Some(stalled) = held.most_stalled(now)
             {
-                held.remove(key);
+                held.remove(stalled);
             }
         }
     }

@@ -58,7 +58,7 @@ pub enum LoadError {
     /// `lifecycle.hooks` returned an empty set.
     #[error("implements no hook")]
     NoHooks,
-    /// The file exceeds the size limit. Holds its size in bytes.
+    /// The file exceeds the size limit. The value is its size in bytes.
     #[error("has {0} bytes, more than {MAX_FILE}")]
     TooLarge(u64),
     /// The file does not match the configured digest.
@@ -72,7 +72,7 @@ pub enum LoadError {
     /// The WebAssembly magic number is missing. Most likely the file is empty or the wrong one.
     #[error("is not a WebAssembly component: it does not begin with \\0asm")]
     NotWasm,
-    /// WebAssembly, but not a component.
+    /// The file is WebAssembly, but not a component.
     #[error(
         "is a core WebAssembly module, not a component; for Rust set `linker = \"wasm-component-ld\"` for \
          wasm32-unknown-unknown, for other languages run `wasm-tools component new`"
@@ -127,14 +127,14 @@ pub(crate) struct CompiledPlugin {
     pub(crate) pre: InstancePre<State>,
     pub(crate) init: ComponentExportIndex,
     pub(crate) contract: Contract,
-    /// `lifecycle.hooks`, which contract 0.1 lacks.
+    /// The export `lifecycle.hooks`, which contract 0.1 lacks.
     pub(crate) hooks: Option<ComponentExportIndex>,
     pub(crate) more_hooks: Option<ComponentExportIndex>,
-    /// Indexed by [`Hook`].
+    /// The export of each hook, indexed by [`Hook`].
     pub(crate) exports: Vec<Option<ComponentExportIndex>>,
 }
 
-/// Validates, compiles and links a plugin. Blocks for up to half a minute, so keep it off the request path.
+/// Validates, compiles and links a plugin. This blocks for up to half a minute, so keep it off the request path.
 pub(crate) fn load(
     runtime: &Runtime,
     cache: Option<&Cache>,
@@ -147,18 +147,9 @@ pub(crate) fn load(
     }
     check_preamble(bytes)?;
     let _compiling = cache.and_then(|cache| cache.lock(&digest));
-    let component = match cache.and_then(|cache| cache.get(&runtime.engine, &digest)) {
-        Some(component) => component,
-        None => {
-            let compiled = Component::new(&runtime.engine, bytes);
-            let component = compiled.map_err(|e| LoadError::Compile(format!("{e:#}")))?;
-            if let Some(Err(e)) = cache.map(|cache| cache.put(&runtime.engine, &digest, &component)) {
-                tracing::warn!(error = %e, "failed to cache compiled plugin; the next start will recompile it");
-            }
-            component
-        }
-    };
+    let component = compile(runtime, cache, bytes, &digest)?;
     let imports = check_imports(runtime, &component)?;
+
     let export = |contract: Contract, interface: &str, function: &str| {
         let instance =
             component.get_export_index(None, format!("{PACKAGE}{interface}@{}", contract.version()))?;
@@ -176,6 +167,7 @@ pub(crate) fn load(
     if exports.iter().all(Option::is_none) {
         return Err(missing("request-hook or response-hook"));
     }
+
     let mut linker = runtime.linker.clone();
     let pre = wasi::link(&mut linker, &component).and_then(|()| linker.instantiate_pre(&component));
     let pre = pre.map_err(|e| LoadError::Link(format!("{e:#}")))?;
@@ -196,6 +188,29 @@ pub(crate) fn load(
     })
 }
 
+/// Returns the cached component, or else compiles it and stores it in the cache.
+fn compile(
+    runtime: &Runtime,
+    cache: Option<&Cache>,
+    bytes: &[u8],
+    digest: &str,
+) -> Result<Component, LoadError> {
+    if let Some(cache) = cache
+        && let Some(component) = cache.get(&runtime.engine, digest)
+    {
+        return Ok(component);
+    }
+    let component =
+        Component::new(&runtime.engine, bytes).map_err(|e| LoadError::Compile(format!("{e:#}")))?;
+    if let Some(cache) = cache
+        && let Err(e) = cache.put(&runtime.engine, digest, &component)
+    {
+        tracing::warn!(error = %e, "failed to cache compiled plugin; the next start will recompile it");
+    }
+    Ok(component)
+}
+
+/// Whether the component imports a function with this name, from any interface.
 fn imports_function(runtime: &Runtime, component: &Component, name: &str) -> bool {
     component.component_type().imports(&runtime.engine).any(|(_, import)| match import.ty {
         ComponentItem::ComponentInstance(interface) => interface.get_export(&runtime.engine, name).is_some(),
@@ -213,6 +228,7 @@ fn check_preamble(bytes: &[u8]) -> Result<(), LoadError> {
     }
 }
 
+/// Returns the names of the imported interfaces, if the host provides them all.
 fn check_imports(runtime: &Runtime, component: &Component) -> Result<Vec<String>, LoadError> {
     let kind = component.component_type();
     let names: Vec<String> = kind.imports(&runtime.engine).map(|(name, _)| name.to_owned()).collect();

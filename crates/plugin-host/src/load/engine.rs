@@ -17,7 +17,7 @@ use crate::limits::{MAX_CONFIGURED, MAX_MEMORY, MAX_TABLE, MAX_WAITING};
 
 /// Maximum live instances: those that run, those of requests from before a reload, spares, and those that wait.
 const MAX_ALIVE: u32 = 3 * MAX_CONFIGURED + MAX_WAITING + MAX_WAITING / 4;
-/// Bytes kept resident in a free slot. 1 MiB takes three times as long as 64 KiB.
+/// The bytes kept resident in a free slot. Keeping 1 MiB takes three times as long as keeping 64 KiB.
 const KEEP_RESIDENT: usize = 64 << 10;
 
 /// The engine, the linker with all host imports, and the ticker and slow-call threads.
@@ -26,7 +26,7 @@ pub(crate) struct Runtime {
     pub(crate) linker: Linker<State>,
     ticker: Arc<Ticker>,
     thread: Option<JoinHandle<()>>,
-    /// `None` only during drop.
+    /// The runtime of the slow threads. It is `None` only during drop.
     slow: Option<tokio::runtime::Runtime>,
 }
 
@@ -36,6 +36,7 @@ impl Runtime {
         let mut linker = Linker::new(&engine);
         v1::Imports::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
         v2::FullPlugin::add_to_linker::<_, HasSelf<_>>(&mut linker, |state| state)?;
+
         let ticker = Arc::new(Ticker::default());
         let thread = thread::Builder::new().name("plugin-clock".into()).spawn({
             let ticker = ticker.clone();
@@ -145,7 +146,7 @@ impl Ticker {
     }
 }
 
-/// Increments a counter until dropped.
+/// A guard that keeps a counter incremented until it is dropped.
 pub(crate) struct CountGuard<'a>(&'a AtomicUsize);
 
 impl<'a> CountGuard<'a> {

@@ -19,12 +19,13 @@ const INTROSPECT_DEFAULTS: [&str; 3] = ["x-auth-subject", "x-auth-scope", "x-aut
 #[derive(Default)]
 pub(crate) struct ReservedHeaders {
     pub(crate) all: Vec<HeaderName>,
-    /// The one of them that carries the client's key, and which the plugin itself must therefore still see.
+    /// The header in `all` that carries the client's key, which the plugin itself must therefore still see.
     pub(crate) key: Option<HeaderName>,
 }
 
 impl ReservedHeaders {
-    /// The headers of the component with this digest, so that a built-in plugin is also recognized in a file.
+    /// The headers of the component with this digest. Matching by digest recognizes a built-in plugin even when it is
+    /// loaded from a file.
     pub(crate) fn of(digest: &str, config: &PluginConfig) -> ReservedHeaders {
         let builtin =
             BUILTINS.iter().find(|builtin| hex::encode(Sha256::digest(builtin.component)) == digest);

@@ -31,7 +31,7 @@ pub(crate) fn read(path: &Path) -> Result<Cow<'static, [u8]>, LoadError> {
     Ok(std::fs::read(path)?.into())
 }
 
-/// A conservative check that needs no compilation.
+/// Whether the component may export `on-listen`. The check needs no compilation, and errs toward true.
 pub(crate) fn may_export_listen_hook(path: &Path) -> bool {
     read(path).ok().is_none_or(|bytes| memchr::memmem::find(&bytes, b"piko:plugin/listen-hook@").is_some())
 }

@@ -19,7 +19,7 @@ pub trait Directory: Send + Sync {
     }
 
     /// Sends a request to an endpoint's service and buffers up to `max_body` bytes of its response. The caller applies
-    /// the timeout. A request on behalf of a client's has that one's `Generation` as an extension.
+    /// the timeout. A request made on behalf of a client's request carries the latter's `Generation` as an extension.
     fn send<'a>(
         &'a self,
         endpoint: &'a str,
@@ -33,9 +33,9 @@ pub trait Directory: Send + Sync {
 /// The result of [`Directory::upstream_ids`].
 #[non_exhaustive]
 pub enum UpstreamIds {
-    /// The node knows them all.
+    /// The IDs, if the node knows them all.
     Known(Vec<String>),
-    /// It must ask other nodes first. The future has its own timeout.
+    /// A query of other nodes for the IDs. The future has its own timeout.
     Queried(BoxFuture<'static, Vec<String>>),
 }
 

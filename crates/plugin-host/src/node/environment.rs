@@ -13,6 +13,7 @@ use crate::node::directory::Directory;
 use crate::node::metrics::Metrics;
 use crate::node::time::Clock;
 
+/// The services and limits that all plugins of a node share.
 pub(crate) struct Environment {
     pub(crate) directory: Arc<dyn Directory>,
     pub(crate) store: Option<Arc<StoreHandle>>,

@@ -79,15 +79,16 @@ impl Kv {
         if if_absent && inner.entries.get(&key).is_some_and(|entry| entry.is_live(now)) {
             return Ok(false);
         }
-        inner
-            .insert(key, Entry { value: Value::Bytes(value), expires: expiry(now, ttl_ms) }, now)
-            .map(|()| true)
+        let entry = Entry { value: Value::Bytes(value), expires: expiry(now, ttl_ms) };
+        inner.insert(key, entry, now)?;
+        Ok(true)
     }
 
     pub(crate) fn delete(&self, key: &str) {
         self.inner.lock().remove(key);
     }
 
+    /// Adds `delta` to a counter and returns its new value. `ttl_ms` applies only if this creates the counter.
     pub(crate) fn increment(&self, key: String, delta: i64, ttl_ms: Option<u64>) -> Result<i64, KvError> {
         if key.len() > MAX_KEY {
             return Err(KvError::TooLarge);
@@ -103,7 +104,8 @@ impl Kv {
             Some(_) => Err(KvError::NotACounter),
             None => {
                 let entry = Entry { value: Value::Counter(delta), expires: expiry(now, ttl_ms) };
-                inner.insert(key, entry, now).map(|()| delta)
+                inner.insert(key, entry, now)?;
+                Ok(delta)
             }
         }
     }
@@ -115,7 +117,7 @@ impl Inner {
         self.until_sweep = self.until_sweep.saturating_sub(1);
         let size = size(&key, &entry);
         let may_sweep = self.swept.is_none_or(|at| now.saturating_sub(at) >= SWEEP_INTERVAL);
-        if self.until_sweep == 0 || may_sweep && self.total_with(&key, size).is_none() {
+        if self.until_sweep == 0 || (may_sweep && self.total_with(&key, size).is_none()) {
             self.sweep(now);
         }
         self.bytes = self.total_with(&key, size).ok_or(KvError::Full)?;
@@ -136,7 +138,7 @@ impl Inner {
         }
     }
 
-    /// Removes expired entries. Scans the whole map, so callers amortize it.
+    /// Removes expired entries. This scans the whole map, so callers amortize it.
     fn sweep(&mut self, now: Duration) {
         self.entries.retain(|_, entry| entry.is_live(now));
         self.bytes = self.entries.iter().map(|(key, entry)| size(key, entry)).sum();

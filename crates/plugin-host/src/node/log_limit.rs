@@ -46,15 +46,12 @@ impl LogLimiter {
 
     /// Whether a line may be written. Logs a warning for the first dropped line of a window.
     pub(crate) fn may_log(&self, plugin: &str) -> bool {
-        match self.count() {
-            Line::Written => return true,
-            Line::FirstDropped => {
-                let dropped = self.dropped();
-                warn!(plugin, dropped, "more than {MAX_LINES} log lines in a second: dropping the rest");
-            }
-            Line::Dropped => {}
+        let line = self.count();
+        if line == Line::FirstDropped {
+            let dropped = self.dropped();
+            warn!(plugin, dropped, "more than {MAX_LINES} log lines in a second: dropping the rest");
         }
-        false
+        line == Line::Written
     }
 
     fn count(&self) -> Line {

@@ -8,9 +8,11 @@ use parking_lot::Mutex;
 
 /// Maximum keys of one generation.
 const MAX_KEYS: usize = 32_768;
+/// Maximum key length in bytes.
 const MAX_KEY: usize = 1 << 10;
 
-/// Two generations approximate LRU: when the young one is full it replaces the old, and a hit moves an entry back.
+/// A plugin's cache. Two generations approximate LRU: when the young one is full it replaces the old one, and a hit in
+/// the old one moves the entry back to the young one.
 #[derive(Default)]
 pub(crate) struct Memo(Mutex<Generations>);
 
@@ -20,7 +22,7 @@ struct Generations {
     old: HashMap<String, Entry>,
     /// Bytes written to `young`. Replaced entries still count.
     bytes: usize,
-    /// Of both generations together.
+    /// The size limit of both generations together.
     max_bytes: usize,
 }
 
@@ -40,11 +42,15 @@ impl Memo {
         if let Some(entry) = generations.young.get(key) {
             return (now < entry.expires).then(|| entry.value.clone());
         }
-        let (key, entry) = generations.old.remove_entry(key).filter(|(_, entry)| now < entry.expires)?;
+        let (key, entry) = generations.old.remove_entry(key)?;
+        if now >= entry.expires {
+            return None;
+        }
         generations.insert(key, entry.clone());
         Some(entry.value)
     }
 
+    /// Stores a value. It is silently ignored if the key is too long, or the value exceeds a sixteenth of the cache.
     pub(crate) fn set(&self, key: String, value: Bytes, expires: Duration) {
         let mut generations = self.0.lock();
         if key.len() <= MAX_KEY && value.len() <= generations.max_bytes / 16 {

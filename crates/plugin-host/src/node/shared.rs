@@ -19,7 +19,7 @@ const MAX_COUNTERS: usize = 64;
 /// Maximum counter name length in bytes.
 const MAX_COUNTER_NAME: usize = 64;
 
-/// The cause of a failed call. Labels `piko_plugin_failures_total`.
+/// The cause of a failed call, which labels `piko_plugin_failures_total`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Cause {
     /// The guest trapped: a panic, `unreachable` or a stack overflow.
@@ -40,9 +40,9 @@ pub(crate) enum Cause {
     Backend,
     /// The call sent too many backend requests or store operations, or slept for too long.
     Limit,
-    /// Not called: the circuit breaker is open for the client, and its queue is full.
+    /// The hook was not called, because the circuit breaker is open for the client and its queue is full.
     Open,
-    /// Not called: the plugin is still loading in the background.
+    /// The hook was not called, because the plugin is still loading in the background.
     Loading,
 }
 
@@ -61,7 +61,7 @@ impl Cause {
         Cause::Loading,
     ];
 
-    /// Whether the instance is lost.
+    /// Whether a failure with this cause costs the plugin its instance.
     pub(crate) fn costs_instance(self) -> bool {
         matches!(
             self,
@@ -91,6 +91,7 @@ pub(crate) struct Shared {
     pub(crate) name: SmolStr,
     pub(crate) kv: Kv,
     pub(crate) env: Arc<Environment>,
+    /// The lock that keeps calls of `on-tick` from overlapping, even those of different versions.
     pub(crate) tick_lock: tokio::sync::Mutex<()>,
     pub(crate) waiting: IntGauge,
     pub(crate) instances: IntGauge,
@@ -128,6 +129,7 @@ impl Shared {
         shared
     }
 
+    /// The call counter and the latency histogram of a hook, which are created on first use.
     fn calls(&self, hook: Hook) -> &(IntCounter, Histogram) {
         let metrics = &self.env.metrics;
         let labels = || [self.name.as_str(), hook.label()];
@@ -136,10 +138,12 @@ impl Shared {
         })
     }
 
+    /// Counts a backend request without recording a latency.
     pub(crate) fn count_fetch(&self, backend: &str, result: &str) {
         self.env.metrics.fetches.with_label_values(&[self.name.as_str(), backend, result]).inc();
     }
 
+    /// Counts a backend request that was sent, and records its latency.
     pub(crate) fn fetched(&self, backend: &str, result: &str, took: Duration) {
         self.count_fetch(backend, result);
         self.env
@@ -184,10 +188,12 @@ impl Shared {
         let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let mut counters = self.counters.lock();
         if let Some(counter) = counters.get(name) {
-            return counter.inc_by(delta);
+            counter.inc_by(delta);
+            return;
         }
-        let named = !name.is_empty() && name.len() <= MAX_COUNTER_NAME && name.chars().all(is_name_char);
-        if named && counters.len() < MAX_COUNTERS {
+        let is_valid_name =
+            !name.is_empty() && name.len() <= MAX_COUNTER_NAME && name.chars().all(is_name_char);
+        if is_valid_name && counters.len() < MAX_COUNTERS {
             let counter = self.env.metrics.counters.with_label_values(&[self.name.as_str(), name]);
             counter.inc_by(delta);
             counters.insert(name.to_owned(), counter);

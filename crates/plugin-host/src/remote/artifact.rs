@@ -24,15 +24,16 @@ const WASM_LAYERS: [&str; 3] = [
 /// The annotation with a layer's file name.
 const TITLE: &str = "org.opencontainers.image.title";
 
-/// The config blob. Its timestamp is fixed, so that pushing a component again gives the same manifest.
+/// Builds the config blob. Its timestamp is fixed, so that pushing a component again gives the same manifest.
 ///
-/// Blocks, since wasmtime lists the imports and exports of compiled components only.
+/// This blocks while it compiles, since wasmtime lists the imports and exports of compiled components only.
 pub(super) fn config(component: &[u8]) -> Result<Bytes, RemoteError> {
     let mut settings = Config::new();
     settings.cranelift_opt_level(OptLevel::None);
     let engine = Engine::new(&settings).map_err(|e| RemoteError::InvalidComponent(format!("{e:#}")))?;
     let compiled =
         Component::new(&engine, component).map_err(|e| RemoteError::InvalidComponent(format!("{e:#}")))?;
+
     let kind = compiled.component_type();
     let imports: Vec<String> = kind.imports(&engine).map(|(name, _)| name.to_owned()).collect();
     let exports: Vec<String> = kind.exports(&engine).map(|(name, _)| name.to_owned()).collect();

@@ -22,6 +22,7 @@ impl Challenge {
         let mut service = None;
         let values = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|value| value.to_str().ok());
         for element in values.flat_map(elements) {
+            // An element is `scheme`, `scheme name=value` or `name=value`. A scheme starts the next challenge.
             let (before, value) = element.split_once('=').unwrap_or((element.as_str(), ""));
             let mut words = before.split_whitespace();
             let name = if element.contains('=') { words.next_back() } else { None };

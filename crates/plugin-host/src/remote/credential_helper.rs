@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// Long enough to unlock a keychain.
+/// The time limit for a helper, which is long enough to unlock a keychain.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_OUTPUT: u64 = 64 << 10;
 /// What every helper prints for a registry that it has no login for.
@@ -30,6 +30,7 @@ pub(super) async fn get(program: &str, server: &str) -> io::Result<Option<Login>
     let mut command = Command::new(program);
     command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.kill_on_drop(true).spawn()?;
+
     let run = async {
         if let Some(mut stdin) = child.stdin.take() {
             // A helper with a single login may exit without reading.
@@ -42,6 +43,7 @@ pub(super) async fn get(program: &str, server: &str) -> io::Result<Option<Login>
         io::Result::Ok((child.wait().await?, output))
     };
     let (status, output) = timeout(TIMEOUT, run).await??;
+
     if output.starts_with(NOT_FOUND) {
         return Ok(None);
     }

@@ -22,7 +22,7 @@ const DOCKER_HUB: &str = "https://index.docker.io/v1/";
 pub(super) struct Credentials {
     /// The value of a Basic `Authorization` header.
     pub(super) basic: HeaderValue,
-    /// Where they came from, for errors.
+    /// Where the credentials came from, for error messages.
     pub(super) source: String,
 }
 
@@ -59,6 +59,7 @@ impl Credentials {
         };
         // Syntax errors have a position but quote no content.
         let config: Value = serde_json::from_slice(&text).map_err(|e| unreadable(e.to_string()))?;
+
         if let Some(credentials) = Credentials::from_helper(&config, &reference.registry).await {
             return Ok(Some(credentials));
         }
@@ -68,18 +69,25 @@ impl Credentials {
         Ok(Some(Credentials { basic, source: path.display().to_string() }))
     }
 
-    /// A helper that fails is skipped: a file copied from a desktop names one that is not installed, and public
-    /// plugins need none.
+    /// Asks the helper that `config` names for the registry. A helper that fails is skipped: a file copied from a
+    /// desktop names one that is not installed, and public plugins need none.
     async fn from_helper(config: &Value, registry: &str) -> Option<Credentials> {
         let mut helpers = config["credHelpers"].as_object().into_iter().flatten();
         let own = helpers.find(|(key, _)| namespace(key, registry).is_some());
         let name = own.map_or(&config["credsStore"], |(_, name)| name).as_str()?;
-        let program = (!name.is_empty()).then(|| format!("docker-credential-{name}"))?;
+        if name.is_empty() {
+            return None;
+        }
+
+        let program = format!("docker-credential-{name}");
         let server = if namespace(DOCKER_HUB, registry).is_some() { DOCKER_HUB } else { registry };
-        let login = credential_helper::get(&program, server).await.unwrap_or_else(|error| {
-            tracing::warn!(program, %error, "ignoring credential helper");
-            None
-        })?;
+        let login = match credential_helper::get(&program, server).await {
+            Ok(login) => login?,
+            Err(error) => {
+                tracing::warn!(program, %error, "ignoring credential helper");
+                return None;
+            }
+        };
         let basic = authorization("Basic", &encode(&login.username, &login.secret))?;
         Some(Credentials { basic, source: program })
     }
@@ -101,14 +109,15 @@ fn namespace<'a>(key: &'a str, registry: &str) -> Option<&'a str> {
     let (host, namespace) = match key.split_once("://") {
         // Docker's web login stores its OAuth tokens beside the login.
         Some(_) if key.ends_with("/access-token") || key.ends_with("/refresh-token") => return None,
-        // The path of a URL is that of the API.
+        // The path of a URL is that of the API, not a namespace.
         Some((_, rest)) => (rest.split('/').next()?, ""),
         None => key.split_once('/').unwrap_or((key, "")),
     };
     api_host(host).eq_ignore_ascii_case(api_host(registry)).then(|| namespace.trim_end_matches('/'))
 }
 
-/// `USER:PASSWORD` in base64, from the entry of `auths` with the longest namespace that contains the repository.
+/// Returns `USER:PASSWORD` in base64, from the entry of `auths` with the longest namespace that contains the
+/// repository.
 fn login(config: &Value, registry: &str, repository: &str) -> Option<String> {
     let logins = config["auths"].as_object()?.iter().filter_map(|(key, entry)| {
         let namespace = namespace(key, registry)?;

@@ -6,7 +6,8 @@ use sha2::{Digest as _, Sha256};
 
 use super::error::RemoteError;
 
-/// 64 lowercase hexadecimal digits, which are safe in a URL and a file name. Displayed as `sha256:HEX`.
+/// A SHA-256 digest as 64 lowercase hexadecimal digits, which are safe in a URL and a file name. It is displayed as
+/// `sha256:HEX`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Digest(String);
 

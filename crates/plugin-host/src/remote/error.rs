@@ -55,7 +55,7 @@ pub enum RemoteError {
          with `docker login`"
     )]
     Unauthenticated,
-    /// The registry denied access with credentials. Holds where they came from.
+    /// The registry denied access with credentials. The value says where they came from.
     #[error("is denied with the credentials from {0}; check them and their access to the repository")]
     Denied(String),
     /// Only one of the two credential variables is set.
@@ -64,9 +64,9 @@ pub enum RemoteError {
     /// Docker's `config.json` is unusable.
     #[error("needs credentials from {}, which cannot be read: {reason}", .path.display())]
     DockerConfig {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// What is wrong with the file.
         reason: String,
     },
     /// The registry responded with an unexpected status.

@@ -1,6 +1,10 @@
 //! Plugins on web servers and in OCI registries.
 //!
 //! A node trusts the configured `sha256`, not the source: every download and every cached copy is verified against it.
+//!
+//! Start at [`Remote::fetch`], which keeps its copies in `downloads`. A web source needs only `transport`. For a
+//! registry, `reference` parses the source, and `registry` pulls and pushes the layout of `artifact` through a
+//! `session`. The session responds to a `challenge` with `credentials`, which may come from a `credential_helper`.
 
 mod artifact;
 mod challenge;
@@ -78,6 +82,7 @@ impl Remote {
         {
             return Ok(component);
         }
+
         tracing::info!(source = %self, "downloading plugin");
         let component = self.download(Some(&digest)).await?;
         if let Some(file) = file

@@ -43,7 +43,11 @@ impl Reference {
         if !is_authority || Url::parse(&format!("https://{registry}/")).is_err() {
             return Err(invalid("the host or port is invalid"));
         }
-        let (rest, digest) = rest.split_once('@').map_or((rest, None), |(rest, digest)| (rest, Some(digest)));
+
+        let (rest, digest) = match rest.split_once('@') {
+            Some((rest, digest)) => (rest, Some(digest)),
+            None => (rest, None),
+        };
         let (name, tag) = rest.split_once(':').unwrap_or((rest, "latest"));
         if name.len() > MAX_NAME || !name.split('/').all(is_name_segment) {
             return Err(invalid(
@@ -55,10 +59,13 @@ impl Reference {
                 "a tag has up to 128 letters, digits, `_`, `.` or `-`, and starts with no `.` or `-`",
             ));
         }
+
         // As in Docker, a digest overrides a tag.
-        let version = match digest.map(Digest::parse_prefixed) {
-            Some(Some(digest)) => Version::Digest(digest),
-            Some(None) => return Err(invalid("a digest is `sha256:` and 64 hexadecimal digits")),
+        let version = match digest {
+            Some(text) => {
+                let digest = Digest::parse_prefixed(text);
+                Version::Digest(digest.ok_or(invalid("a digest is `sha256:` and 64 hexadecimal digits"))?)
+            }
             None => Version::Tag(tag.to_owned()),
         };
         Ok(Reference { registry: registry.to_ascii_lowercase(), name: name.to_owned(), version })

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, LOCATION};
 use http::{HeaderValue, Method, StatusCode};
+use url::Url;
 
 use super::artifact;
 use super::digest::Digest;
@@ -66,7 +67,7 @@ async fn resolve(session: &mut Session, version: &Version) -> Result<Digest, Rem
     artifact::component_digest(response.body())
 }
 
-/// The verified blob, or `None` if the repository does not have it.
+/// Downloads and verifies a blob. Returns `None` if the repository does not have it.
 async fn get_blob(session: &mut Session, digest: &Digest) -> Result<Option<Bytes>, RemoteError> {
     let mut call = Call::new(Method::GET, session.url(&format!("blobs/{digest}")));
     call.is_blob = true;
@@ -89,17 +90,8 @@ async fn put_blob(session: &mut Session, blob: Bytes) -> Result<Digest, RemoteEr
     if session.send(exists).await.is_ok_and(|response| response.status() == StatusCode::OK) {
         return Ok(digest);
     }
-    let uploads = session.url("blobs/uploads/");
-    let started = session.send(Call::new(Method::POST, uploads.clone())).await?;
-    expect_success("the upload request", &started)?;
-    let location = started.headers().get(LOCATION).and_then(|value| value.to_str().ok());
-    let url = location.and_then(|location| uploads.join(location).ok());
-    let mut url = url.ok_or(RemoteError::Protocol("no valid upload location"))?;
-    if !may_follow(&uploads, &url) {
-        return Err(RemoteError::Protocol(
-            "an upload location without HTTPS; a proxy in front of it must set X-Forwarded-Proto",
-        ));
-    }
+
+    let mut url = start_upload(session).await?;
     url.query_pairs_mut().append_pair("digest", &digest.to_string());
     let mut call = Call::new(Method::PUT, url);
     call.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
@@ -107,4 +99,21 @@ async fn put_blob(session: &mut Session, blob: Bytes) -> Result<Digest, RemoteEr
     call.is_blob = true;
     expect_success("the blob upload", &session.send(call).await?)?;
     Ok(digest)
+}
+
+/// Asks the registry to start a blob upload, and returns the URL to send the blob to.
+async fn start_upload(session: &mut Session) -> Result<Url, RemoteError> {
+    let uploads = session.url("blobs/uploads/");
+    let started = session.send(Call::new(Method::POST, uploads.clone())).await?;
+    expect_success("the upload request", &started)?;
+
+    let location = started.headers().get(LOCATION).and_then(|value| value.to_str().ok());
+    let url = location.and_then(|location| uploads.join(location).ok());
+    let url = url.ok_or(RemoteError::Protocol("no valid upload location"))?;
+    if !may_follow(&uploads, &url) {
+        return Err(RemoteError::Protocol(
+            "an upload location without HTTPS; a proxy in front of it must set X-Forwarded-Proto",
+        ));
+    }
+    Ok(url)
 }

@@ -31,14 +31,17 @@ impl Call {
     }
 }
 
+/// The clients and the login for one repository.
 pub(super) struct Session {
     metadata: Transport,
     blobs: Transport,
-    /// The registry's `/v2/`.
+    /// The URL of the registry's `/v2/`.
     base: Url,
     reference: Reference,
+    /// The access to request in a token's scope, such as `pull,push`.
     actions: &'static str,
-    /// Only ever from the origin of `base`. A redirect's target must not choose where the credentials go.
+    /// The registry's challenge. It is only ever taken from the origin of `base`, because a redirect's target must not
+    /// choose where the credentials go.
     challenge: Option<Challenge>,
     credentials: Option<Credentials>,
     authorization: Option<HeaderValue>,
@@ -56,6 +59,7 @@ impl Session {
         if challenge.is_none() && !response.status().is_success() {
             return Err(unexpected("GET /v2/", &response));
         }
+
         let mut session = Session {
             metadata,
             blobs: Transport::for_blobs()?,
@@ -79,7 +83,8 @@ impl Session {
         Ok(())
     }
 
-    /// The registry's own challenge to a request. Some leave `/v2/` open and guard single repositories.
+    /// Repeats a request without following redirects, to get the registry's own challenge. Some registries leave `/v2/`
+    /// open and guard single repositories.
     async fn own_challenge(&self, call: &Call) -> Result<Option<Challenge>, RemoteError> {
         if call.url.origin() != self.base.origin() {
             return Ok(None);
@@ -132,6 +137,7 @@ impl Session {
         Ok(request)
     }
 
+    /// Returns the `Authorization` value that meets the current challenge.
     async fn authenticate(&self) -> Result<Option<HeaderValue>, RemoteError> {
         match &self.challenge {
             None => Ok(None),
@@ -142,6 +148,7 @@ impl Session {
         }
     }
 
+    /// Requests a bearer token for the repository from the URL `realm`.
     async fn token(&self, realm: &str, service: Option<&str>) -> Result<HeaderValue, RemoteError> {
         let url = Url::parse(realm).ok().filter(|url| transport::may_follow(&self.base, url));
         let mut url = url.ok_or(RemoteError::Protocol("a token realm that is not an https:// URL"))?;
@@ -150,6 +157,7 @@ impl Session {
         }
         let scope = format!("repository:{}:{}", self.reference.name, self.actions);
         url.query_pairs_mut().append_pair("scope", &scope);
+
         let anonymous = transport::request(Method::GET, &url, Bytes::new())?;
         let mut request = anonymous.clone();
         if let Some(credentials) = &self.credentials {
@@ -162,6 +170,7 @@ impl Session {
         }
         self.check_access(&response)?;
         expect_success("the token request", &response)?;
+
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let token =
             body["token"].as_str().filter(|token| !token.is_empty()).or(body["access_token"].as_str());
@@ -202,7 +211,8 @@ pub(super) fn expect_success(step: &'static str, response: &Response<Bytes>) -> 
     if response.status().is_success() { Ok(()) } else { Err(unexpected(step, response)) }
 }
 
-/// Reports only the registry's error code. Its free-form message could echo credentials or forge log lines.
+/// Builds the error for an unexpected status. It reports only the registry's error code, because its free-form message
+/// could echo credentials or forge log lines.
 fn unexpected(step: &'static str, response: &Response<Bytes>) -> RemoteError {
     let body: Value = serde_json::from_slice(response.body()).unwrap_or_default();
     let code = body["errors"][0]["code"].as_str().unwrap_or_default();

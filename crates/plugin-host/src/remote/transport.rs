@@ -15,9 +15,9 @@ use super::error::{RemoteError, is_transient};
 /// The largest component in bytes, as for a file.
 pub(super) const MAX_COMPONENT: usize = 128 << 20;
 
-/// Enough for a 20 MB Python plugin at 1.5 Mbit/s.
+/// The limits for components. The timeout is enough for a 20 MB Python plugin at 1.5 Mbit/s.
 const BLOBS: Limits = Limits { timeout: Duration::from_secs(120), max_body: MAX_COMPONENT };
-/// For manifests and tokens. The distribution specification expects manifests of up to 4 MiB.
+/// The limits for manifests and tokens. The distribution specification expects manifests of up to 4 MiB.
 const METADATA: Limits = Limits { timeout: Duration::from_secs(30), max_body: 4 << 20 };
 
 /// Retries of a request to a server that is overloaded or failing.
