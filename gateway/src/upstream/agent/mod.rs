@@ -1,7 +1,8 @@
 //! An authenticated agent, and what it may do.
 //!
-//! Start with `identity.rs`, whose `Agent` holds the other parts: the authorization (`grant.rs`), the secret name of its
-//! tunnel (`bundle.rs`) and its byte counts (`traffic.rs`). `on_listen.rs` asks the plugins whether it may open a listener.
+//! Start with `identity.rs`, whose `Agent` holds the other parts: the authorization (`grant.rs`), the secret name of
+//! its tunnel (`bundle.rs`) and its byte counts (`traffic.rs`). `on_listen.rs` asks the plugins whether it may open a
+//! listener.
 
 mod bundle;
 mod grant;

@@ -1,4 +1,4 @@
-//! Debouncing of agents' health reports, to at most one change per listener per second.
+//! The debouncing of agents' health reports, to at most one change per listener per second.
 //!
 //! Each change is logged and gossiped to every node, so a flapping agent could otherwise flood both.
 
@@ -13,7 +13,7 @@ use crate::upstream::timer::sleep;
 /// The minimum time between health changes of a listener. Real probes are slower than this.
 const HOLD_TIME: Duration = Duration::from_secs(1);
 
-/// Debounces the health reports of one tunnel.
+/// The debouncer for the health reports of one tunnel.
 #[derive(Default)]
 pub(super) struct HealthDebouncer {
     /// The listeners in their hold time, each with its latest deferred report if there is one.
@@ -23,8 +23,8 @@ pub(super) struct HealthDebouncer {
 }
 
 impl HealthDebouncer {
-    /// Defers a report if the listener is in its hold time; [`HealthDebouncer::next`] later yields the latest one. Returns
-    /// `false` if the report should be applied immediately.
+    /// Defers a report if the listener is in its hold time; [`HealthDebouncer::next`] later yields the latest one.
+    /// Returns `false` if the report should be applied immediately.
     pub(super) fn defer(&mut self, listener: u64, healthy: bool) -> bool {
         let Some(latest) = self.deferred.get_mut(&listener) else { return false };
         *latest = Some(healthy);

@@ -158,7 +158,10 @@ impl<'a> Listeners<'a> {
             let _ = write!(endpoints, " and {more} more");
         }
         let Agent { addr, id, version, info, .. } = &*self.tunnel.agent;
-        info!(agent.addr = %addr, agent.id = id, agent.name = info.name, agent.version = version, endpoints, "agent connected");
+        info!(
+            agent.addr = %addr, agent.id = id, agent.name = info.name, agent.version = version, endpoints,
+            "agent connected"
+        );
     }
 
     /// Handles a message from the agent, and returns the reply if it has one.
@@ -299,7 +302,10 @@ impl<'a> Listeners<'a> {
         self.details = self.reads_details.then_some(details);
         let address = port.and_then(|port| snapshot.addresses.port(&endpoint, port));
 
-        debug!(%endpoint, protocol = route.protocol_name(), agent.addr = %self.tunnel.agent.addr, "registered endpoint");
+        debug!(
+            %endpoint, protocol = route.protocol_name(), agent.addr = %self.tunnel.agent.addr,
+            "registered endpoint"
+        );
         self.limiter.count(Instant::now());
         let registration = self.shared.registry.register(route, self.tunnel.target.clone(), options);
         let address_warning = address_warning(&snapshot, id, policy);

@@ -2,8 +2,8 @@
 //!
 //! Start with `event_loop.rs`, which passes each message to `listeners.rs`.
 //!
-//! - A `listen` is decided by `checks.rs`, and `advertise.rs` finds the addresses for the reply. `dry_run.rs` does the same
-//!   without registering anything.
+//! - A `listen` is decided by `checks.rs`, and `advertise.rs` finds the addresses for the reply. `dry_run.rs` does the
+//!   same without registering anything.
 //! - `warnings.rs` goes on to check a registered listener, and compares it with those that `siblings.rs` finds.
 //! - `token_renewal.rs` handles `renew`, and `handover.rs` handles `leaving`.
 //! - `rate_limit.rs` and `health_debounce.rs` bound the gossip that an agent can cause.

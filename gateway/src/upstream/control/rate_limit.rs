@@ -1,4 +1,4 @@
-//! Rate limit on a tunnel's listener changes.
+//! The rate limit on a tunnel's listener changes.
 //!
 //! Every change is gossiped to all nodes, so an agent that registers and unregisters in a loop would load the whole
 //! cluster.

@@ -55,7 +55,7 @@ pub(crate) struct UpstreamPort {
     port: Port,
     /// The tasks that rebalance, watch the plugins and publish the cluster's size while the port is accepting.
     background: TaskTracker,
-    /// Cancelled when the port stops accepting agents.
+    /// The token that is canceled when the port stops accepting agents.
     accepting: CancellationToken,
 }
 

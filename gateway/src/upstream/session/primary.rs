@@ -68,7 +68,11 @@ pub(crate) async fn run(
     // Streams may go on over the lanes, for as long as the token allows.
     tokio::select! {
         biased;
-        () = line.until(|line| line.link() == Link::Closed(CloseReason::Restarted) || tunnel.connections.lock().is_empty()) => {}
-        end = token_end() => info!(agent.addr = %agent.addr, agent.id, reason = end.as_str(), "closing the remaining lanes"),
+        () = line.until(|line| {
+            line.link() == Link::Closed(CloseReason::Restarted) || tunnel.connections.lock().is_empty()
+        }) => {}
+        end = token_end() => {
+            info!(agent.addr = %agent.addr, agent.id, reason = end.as_str(), "closing the remaining lanes");
+        }
     }
 }

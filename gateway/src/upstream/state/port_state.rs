@@ -67,7 +67,7 @@ pub(crate) struct PortState {
     pub(crate) snapshot: Current,
     pub(crate) events: Events,
     pub(crate) metrics: Arc<Metrics>,
-    /// Cancelled when the port stops, which closes all of its connections at once.
+    /// The token that is canceled when the port stops, which closes all of its connections at once.
     pub(crate) abort: CancellationToken,
     /// The tasks that run connections after their 101. A drain waits for them.
     pub(crate) tasks: TaskTracker,

@@ -14,7 +14,7 @@ const PLUGIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(crate) struct Reloads {
     changed: watch::Sender<()>,
-    /// Wakes [`Reloads::watch_plugins`], which sleeps while nobody subscribes.
+    /// The signal that wakes [`Reloads::watch_plugins`], which sleeps while nobody subscribes.
     subscribed: Notify,
 }
 

@@ -1,7 +1,7 @@
 //! The drain of a Go agent's tunnel.
 //!
-//! A Go agent reconnects only after its tunnel has closed, and the tunnel can close only between requests. Until then it
-//! is the last resort for new requests, so that one long stream does not take the endpoint offline.
+//! A Go agent reconnects only after its tunnel has closed, and the tunnel can close only between requests. Until then
+//! it is the last resort for new requests, so that one long stream does not take the endpoint offline.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ use crate::upstream::state::PortState;
 /// default `proxy.endpoint_grace`, for which those requests wait.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Alternates between serving as a last resort and pausing, until the tunnel is idle or the grace period is nearly over.
+/// Alternates between serving as a last resort and pausing, until the tunnel is idle or the grace period is nearly
+/// over.
 pub(super) async fn serve_until_idle(
     listener: &mut Listener,
     reloads: &mut watch::Receiver<()>,

@@ -29,11 +29,11 @@ const MAX_REASON_CHARS: usize = 200;
 /// The share of new requests that a listener gets.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Routing {
-    /// It gets requests like any other upstream.
+    /// The listener gets requests like any other upstream.
     Normal,
-    /// It gets only the requests that no other upstream can take.
+    /// The listener gets only the requests that no other upstream can take.
     LastResort,
-    /// It gets no requests.
+    /// The listener gets no requests.
     Paused,
 }
 
