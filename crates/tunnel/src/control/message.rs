@@ -201,10 +201,10 @@ pub enum Message {
     },
     /// Agent: what it supports beyond the first version. It precedes any [`Message::Listen`].
     Features {
-        /// It retries a listener that is refused with [`PLUGIN_FAILED`]. An earlier agent would exit.
+        /// Whether the agent retries a listener that is refused with [`PLUGIN_FAILED`]. An earlier agent would exit.
         #[serde(default)]
         retry_admission: bool,
-        /// It reads [`Message::Details`].
+        /// Whether the agent reads [`Message::Details`].
         #[serde(default, skip_serializing_if = "is_default")]
         details: bool,
         /// The host that it dialed without TLS. A node without a public URL derives one from it, for display.

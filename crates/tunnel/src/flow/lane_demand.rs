@@ -30,9 +30,10 @@ const LOSSY_WINDOW: u64 = 24 << 10;
 /// How a sender reacts to packet loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CongestionControl {
-    /// It slows down, as CUBIC does. Further connections cannot overfill a line, so they are opened on little evidence.
+    /// The sender slows down, as CUBIC does. Further connections cannot overfill a line, so they are opened on little
+    /// evidence.
     LossBased,
-    /// It keeps its rate, so further connections overfill a full line.
+    /// The sender keeps its rate, so further connections overfill a full line.
     Bbr,
 }
 

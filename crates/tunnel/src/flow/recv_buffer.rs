@@ -1,4 +1,4 @@
-//! Per-stream receive buffer that merges small frames to avoid their per-frame overhead.
+//! The receive buffer of one stream, which merges small frames to avoid their per-frame overhead.
 //!
 //! ```text
 //!  h2 ── [x] [x] [x] [64 KiB] [x] ──► gather ──► [xxx] [64 KiB] [x] ──► reader

@@ -50,7 +50,7 @@ pub struct Transfer {
     pub(crate) key: Key,
     /// The bytes in h2's send queue.
     queued: AtomicUsize,
-    /// Wakes the sender when h2 has written some of those bytes.
+    /// The sender's waker, for when h2 has written some of the queued bytes.
     sender: AtomicWaker,
     progress: Mutex<Progress>,
     pub(crate) carrier: Mutex<Carrier>,

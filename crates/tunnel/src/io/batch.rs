@@ -4,8 +4,8 @@ use std::cell::Cell;
 
 /// The number of unused bytes at the start of the buffer.
 ///
-/// Large allocations are page-aligned, and rustls copies plaintext to offset 5 of one, after the record header. AMD Zen 3
-/// and 4 copy several times slower when the destination's page offset is a few bytes above the source's.
+/// Large allocations are page-aligned, and rustls copies plaintext to offset 5 of one, after the record header. AMD Zen
+/// 3 and 4 copy several times slower when the destination's page offset is a few bytes above the source's.
 const PADDING: usize = 64;
 /// A buffer that has grown beyond this many bytes is not kept for reuse.
 const MAX_SPARE: usize = 256 << 10;

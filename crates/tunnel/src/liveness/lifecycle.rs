@@ -36,8 +36,8 @@ pub const PINGS_WITH_STREAMS: u32 = 4;
 pub const RESUME_TIMEOUT: Duration = Duration::from_millis(7_500);
 /// How long a node waits for a resumption if the tunnel has nothing to finish.
 pub const IDLE_RESUME_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node keeps the socket of a suspended connection that can be resumed. A load balancer counts it against the
-/// agent's connection limit. A node that was frozen reads its sockets first.
+/// How long a node keeps the socket of a suspended connection that can be resumed. A load balancer counts it against
+/// the agent's connection limit. A node that was frozen reads its sockets first.
 pub const RELEASE_AFTER: Duration = Duration::from_secs(1);
 /// The number of consecutive resumptions without progress at which the session closes.
 const MAX_STALLED_RESUMPTIONS: u8 = 3;
@@ -99,7 +99,7 @@ pub(crate) struct SentPing {
     pub(crate) at: Instant,
     /// The bytes received before it was sent.
     pub(crate) received: u64,
-    /// It was outstanding in an outage, so its acknowledgment may precede the rest of the backlog.
+    /// Whether the PING was outstanding in an outage, so its acknowledgment may precede the rest of the backlog.
     pub(crate) is_stale: bool,
 }
 

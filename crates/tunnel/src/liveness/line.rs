@@ -29,7 +29,7 @@ pub struct Line {
     /// The time of the last [`Line::mark_undelivered`].
     undelivered: Mutex<Option<Instant>>,
     changed: Notify,
-    /// Wakes the task that polls the connection, which acts on events.
+    /// The waker of the task that polls the connection, which acts on events.
     driver: AtomicWaker,
 }
 

@@ -57,13 +57,13 @@ impl Link {
 pub enum Role {
     /// The first listeners are being registered.
     Registering,
-    /// It gets new streams.
+    /// The connection gets new streams.
     Serving,
-    /// This end wants another tunnel to take over. It still gets new streams.
+    /// This end wants another tunnel to take over. This one still gets new streams.
     Leaving,
-    /// It gets no new streams, and renews its token for the open ones.
+    /// The connection gets no new streams, and renews its token for the open ones.
     Retired,
-    /// Its control stream has ended. It closes after its last stream.
+    /// The control stream has ended. The connection closes after its last stream.
     Finishing,
 }
 

@@ -1,7 +1,7 @@
 //! The shutdown of a node or an agent that has no replacement.
 //!
-//! Its successor starts only after the exit, so any wait without serving is an outage. `tracker.rs` decides how long to
-//! wait, from what each stream records in `activity.rs`.
+//! Such a process's successor starts only after the exit, so any wait without serving is an outage. `tracker.rs`
+//! decides how long to wait, from what each stream records in `activity.rs`.
 
 pub mod activity;
 mod tracker;

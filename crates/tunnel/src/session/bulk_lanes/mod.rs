@@ -1,4 +1,5 @@
-//! Bulk lanes: further connections of a tunnel or peer link, to which the node moves transfers that delay other streams.
+//! Bulk lanes: further connections of a tunnel or peer link, to which the node moves transfers that delay other
+//! streams.
 //!
 //! Streams on one TCP connection share its queues, its congestion window and the wait for each lost packet. Which
 //! stream will be large is not known when it opens, so all start on the tunnel, and small ones never leave it.
@@ -34,7 +35,7 @@ pub struct BulkLanes {
     lanes: Mutex<Vec<Lane>>,
     /// The number of lanes that there should be, or 0 once the dialer has read it.
     wanted: AtomicUsize,
-    /// Wakes the task that waits in [`BulkLanes::wanted`].
+    /// The waker of the task that waits in [`BulkLanes::wanted`].
     dialer: AtomicWaker,
 }
 

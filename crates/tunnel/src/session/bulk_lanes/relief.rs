@@ -101,7 +101,8 @@ impl BulkLanes {
         }
     }
 
-    /// Gives each transfer a lane of its own, as far as there can be lanes. That is the safe choice if it cannot move again.
+    /// Gives each transfer a lane of its own, as far as there can be lanes. That is the safe choice if it cannot move
+    /// again.
     fn spread(&self, mut transfers: Vec<Arc<Transfer>>) {
         let mut lanes = self.lanes.lock();
         for lane in lanes.iter_mut().filter(|lane| lane.is_free()) {

@@ -76,7 +76,8 @@ impl BulkLanes {
         Some(SharedLane { transfers: transfers.len(), spare_lanes, sender })
     }
 
-    /// Moves the lane's transfers to free lanes until each has `per_lane`. Returns false if it has had to request lanes.
+    /// Moves the lane's transfers to free lanes until each has `per_lane`. Returns false if it has had to request
+    /// lanes.
     fn try_split(&self, lane: &BulkLane, per_lane: usize) -> bool {
         let mut lanes = self.lanes.lock();
         let Some(source) = lanes.iter().position(|other| other.is(lane)) else { return true };
