@@ -83,6 +83,14 @@ struct Frame {
     next: Option<u32>,
 }
 
+/// The token bucket that pays for a client's frame, if any.
+#[derive(Clone, Copy)]
+enum Cost {
+    Free,
+    Control,
+    Reset,
+}
+
 impl FrameMonitor {
     pub(crate) fn new() -> FrameMonitor {
         FrameMonitor {
@@ -102,76 +110,81 @@ impl FrameMonitor {
 
     /// Processes bytes received from the client. Returns the kind of flood if a limit is exceeded.
     pub(crate) fn read(&mut self, bytes: &[u8]) -> Result<(), Reason> {
-        let FrameMonitor {
-            inbound,
-            control,
-            resets,
-            free_empty_frames,
-            open,
-            last_stream,
-            partial_head_since,
-            awaits_continuation,
-            ..
-        } = self;
-
+        // The scanner is taken out, so that its callback can borrow the rest of the monitor.
+        let mut inbound = std::mem::take(&mut self.inbound);
         let mut result = Ok(());
         inbound.feed(bytes, |frame| {
-            let mut spend = |budget: &mut TokenBucket, reason| {
-                if result.is_ok() && !budget.take() {
-                    result = Err(reason);
-                }
-            };
-            let end_headers = frame.flags & END_HEADERS != 0;
-            match frame.kind {
-                // Small chunks, such as events and keystrokes, are free but earn no control frames.
-                DATA if frame.len > 0 => {
-                    *free_empty_frames = CONTROL_BURST.min(*free_empty_frames + 1);
-                    if frame.len >= MIN_CREDITED_DATA {
-                        control.refill(DATA_IN_CREDIT);
-                    }
-                }
-                DATA if frame.flags & END_STREAM != 0 => {}
-                DATA if *free_empty_frames > 0 => *free_empty_frames -= 1,
-                HEADERS if frame.stream > *last_stream => {
-                    *last_stream = frame.stream;
-                    open.insert(frame.stream);
-                    control.refill(REQUEST_CREDIT);
-                    *partial_head_since = None;
-                    *awaits_continuation = !end_headers;
-                }
-                // HEADERS on an existing stream, such as trailers, carry no new request.
-                HEADERS => {
-                    *partial_head_since = None;
-                    *awaits_continuation = !end_headers;
-                    spend(control, Reason::ControlFlood);
-                }
-                CONTINUATION => {
-                    *awaits_continuation &= !end_headers;
-                    spend(control, Reason::ControlFlood);
-                }
-                RST_STREAM => {
-                    let was_open = open.remove(&frame.stream);
-                    if was_open {
-                        spend(resets, Reason::ResetFlood);
-                    } else {
-                        spend(control, Reason::ControlFlood);
-                    }
-                }
-                _ => spend(control, Reason::ControlFlood),
+            let cost = self.track_inbound(frame);
+            if result.is_ok() {
+                result = self.charge(cost);
             }
         });
+        self.inbound = inbound;
+
         // END_HEADERS precedes the payload, which a client can withhold.
-        let is_partial =
-            *awaits_continuation || matches!(inbound.partial_payload(), Some(HEADERS | CONTINUATION));
+        let is_partial = self.awaits_continuation
+            || matches!(self.inbound.partial_payload(), Some(HEADERS | CONTINUATION));
         if is_partial {
-            partial_head_since.get_or_insert_with(Instant::now);
+            self.partial_head_since.get_or_insert_with(Instant::now);
         } else {
-            *partial_head_since = None;
+            self.partial_head_since = None;
         }
         if self.is_idle() {
             self.idle_input_at = Some(Instant::now());
         }
         result
+    }
+
+    /// Updates the open streams, the header block and the credits for a client's frame, and returns what it costs.
+    fn track_inbound(&mut self, frame: Frame) -> Cost {
+        let end_headers = frame.flags & END_HEADERS != 0;
+        match frame.kind {
+            // Small chunks, such as events and keystrokes, are free but earn no control frames.
+            DATA if frame.len > 0 => {
+                self.free_empty_frames = CONTROL_BURST.min(self.free_empty_frames + 1);
+                if frame.len >= MIN_CREDITED_DATA {
+                    self.control.refill(DATA_IN_CREDIT);
+                }
+                Cost::Free
+            }
+            DATA if frame.flags & END_STREAM != 0 => Cost::Free,
+            DATA if self.free_empty_frames > 0 => {
+                self.free_empty_frames -= 1;
+                Cost::Free
+            }
+            HEADERS => {
+                self.partial_head_since = None;
+                self.awaits_continuation = !end_headers;
+                // HEADERS on an existing stream, such as trailers, carry no new request.
+                if frame.stream <= self.last_stream {
+                    return Cost::Control;
+                }
+                self.last_stream = frame.stream;
+                self.open.insert(frame.stream);
+                self.control.refill(REQUEST_CREDIT);
+                Cost::Free
+            }
+            CONTINUATION => {
+                self.awaits_continuation &= !end_headers;
+                Cost::Control
+            }
+            RST_STREAM => {
+                let was_open = self.open.remove(&frame.stream);
+                if was_open { Cost::Reset } else { Cost::Control }
+            }
+            _ => Cost::Control,
+        }
+    }
+
+    /// Takes a token for a frame. Returns the kind of flood if its bucket is empty.
+    fn charge(&mut self, cost: Cost) -> Result<(), Reason> {
+        let (bucket, flood) = match cost {
+            Cost::Free => return Ok(()),
+            Cost::Control => (&mut self.control, Reason::ControlFlood),
+            Cost::Reset => (&mut self.resets, Reason::ResetFlood),
+        };
+        let has_token = bucket.take();
+        if has_token { Ok(()) } else { Err(flood) }
     }
 
     /// Processes bytes sent to the client. Returns whether they refuse a malformed request, which h2 does not report.
