@@ -54,15 +54,15 @@ pub struct AcceptedConnection {
 
 /// The runtime that serves a connection, with an optional guard. A runtime [`Handle`] converts into it.
 pub struct Placement {
-    on: Handle,
+    runtime: Handle,
     /// A guard that is dropped when the connection has ended.
-    held: Option<Box<dyn Send>>,
+    guard: Option<Box<dyn Send>>,
 }
 
 impl Placement {
-    /// Serves the connection on the runtime `on`, and keeps `held` alive until the connection ends.
-    pub fn new(on: Handle, held: impl Send + 'static) -> Placement {
-        Placement { on, held: Some(Box::new(held)) }
+    /// Serves the connection on `runtime`, and keeps `guard` alive until the connection ends.
+    pub fn new(runtime: Handle, guard: impl Send + 'static) -> Placement {
+        Placement { runtime, guard: Some(Box::new(guard)) }
     }
 
     /// Serves the connection on the runtime that accepted it, whatever the client's address.
@@ -72,8 +72,8 @@ impl Placement {
 }
 
 impl From<Handle> for Placement {
-    fn from(on: Handle) -> Placement {
-        Placement { on, held: None }
+    fn from(runtime: Handle) -> Placement {
+        Placement { runtime, guard: None }
     }
 }
 
@@ -106,16 +106,17 @@ impl Port {
         }
     }
 
-    /// Accepts from `listener` on the runtime `on` until [`Port::close`]. Each connection runs `serve` in its own task,
-    /// on the runtime that `at` picks for its address: for example the current one, round robin, or the least loaded.
+    /// Accepts from `listener` on `runtime` until [`Port::close`]. Each connection runs `serve` in its own task,
+    /// on the runtime that `pick_runtime` chooses for its address, such as the current one, the next in round robin, or
+    /// the least loaded.
     ///
     /// # Errors
     /// Fails if the listener cannot be registered with the runtime.
     pub fn accept<S, F, A>(
         &self,
         listener: StdListener,
-        on: &Handle,
-        at: impl Fn(IpAddr) -> A + Send + Sync + 'static,
+        runtime: &Handle,
+        pick_runtime: impl Fn(IpAddr) -> A + Send + Sync + 'static,
         serve: S,
     ) -> std::io::Result<()>
     where
@@ -126,23 +127,23 @@ impl Port {
         listener.set_nonblocking(true)?;
         let listener = {
             // A listener registers with the runtime that is current when it is created.
-            let _inside = on.enter();
+            let _inside = runtime.enter();
             TcpListener::from_std(listener)?
         };
         let port = self.clone();
         let serve = Arc::new(serve);
-        let at = move |from| at(from).into();
-        self.tasks.spawn_on(async move { port.run(listener, at, serve).await }, on);
+        let pick_runtime = move |from| pick_runtime(from).into();
+        self.tasks.spawn_on(async move { port.run(listener, pick_runtime, serve).await }, runtime);
         Ok(())
     }
 
-    /// Takes over a connection from another port, and serves it on the runtime `on` under this port's limits.
-    pub fn adopt<S, F>(&self, accepted: AcceptedConnection, on: &Handle, serve: S)
+    /// Takes over a connection from another port, and serves it on `runtime` under this port's limits.
+    pub fn adopt<S, F>(&self, accepted: AcceptedConnection, runtime: &Handle, serve: S)
     where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        self.admit(accepted.stream, accepted.from, &|_| on.clone().into(), &Arc::new(serve));
+        self.admit(accepted.stream, accepted.from, &|_| runtime.clone().into(), &Arc::new(serve));
     }
 
     /// The port's connection counters.
@@ -196,8 +197,12 @@ impl Port {
         aborted
     }
 
-    async fn run<S, F>(&self, listener: TcpListener, at: impl Fn(IpAddr) -> Placement, serve: Arc<S>)
-    where
+    async fn run<S, F>(
+        &self,
+        listener: TcpListener,
+        pick_runtime: impl Fn(IpAddr) -> Placement,
+        serve: Arc<S>,
+    ) where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
@@ -209,12 +214,12 @@ impl Port {
             };
             let accepted = tokio::select! {
                 accepted = next => accepted,
-                () = self.accepting.cancelled() => return self.accept_backlog(listener, &at, &serve),
+                () = self.accepting.cancelled() => return self.accept_backlog(listener, &pick_runtime, &serve),
             };
             match accepted {
                 Ok((stream, from)) => {
                     backoff.reset();
-                    self.admit(stream, from, &at, &serve);
+                    self.admit(stream, from, &pick_runtime, &serve);
                 }
                 // The client disconnected before it was accepted.
                 Err(e) if is_connection_error(&e) => {}
@@ -232,8 +237,12 @@ impl Port {
     }
 
     /// Accepts the connections already in the backlog, which closing the listener would reset.
-    fn accept_backlog<S, F>(&self, listener: TcpListener, at: &impl Fn(IpAddr) -> Placement, serve: &Arc<S>)
-    where
+    fn accept_backlog<S, F>(
+        &self,
+        listener: TcpListener,
+        pick_runtime: &impl Fn(IpAddr) -> Placement,
+        serve: &Arc<S>,
+    ) where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
@@ -242,17 +251,17 @@ impl Port {
         for _ in 0..MAX_BACKLOG {
             let Ok((stream, from)) = listener.accept() else { return };
             if let Ok(stream) = stream.set_nonblocking(true).and_then(|()| TcpStream::from_std(stream)) {
-                self.admit(stream, from, at, serve);
+                self.admit(stream, from, pick_runtime, serve);
             }
         }
     }
 
-    /// Gets a permit for a connection and spawns its task on the runtime that `at` picks, or else rejects it.
+    /// Gets a permit for a connection and spawns its task on the runtime from `pick_runtime`, or else rejects it.
     fn admit<S, F>(
         &self,
         stream: TcpStream,
         from: SocketAddr,
-        at: &impl Fn(IpAddr) -> Placement,
+        pick_runtime: &impl Fn(IpAddr) -> Placement,
         serve: &Arc<S>,
     ) where
         S: Fn(AcceptedConnection) -> F + Send + Sync + 'static,
@@ -267,12 +276,12 @@ impl Port {
         // This fails only if the connection is already closed.
         let _ = stream.set_nodelay(true);
 
-        let watch = permit.watch();
+        let state = permit.watch();
         let serve = serve.clone();
-        let Placement { on: to, held } = at(from.ip());
-        let task = if to.id() == Handle::current().id() {
+        let Placement { runtime, guard } = pick_runtime(from.ip());
+        let task = if runtime.id() == Handle::current().id() {
             self.tasks.spawn(async move {
-                let _held = held;
+                let _guard = guard;
                 serve(AcceptedConnection { stream, from, proxy: None, permit }).await;
             })
         } else {
@@ -280,15 +289,15 @@ impl Port {
             let stream = stream.into_std();
             let counts = self.counts().clone();
             let moved = async move {
-                let _held = held;
+                let _guard = guard;
                 match stream.and_then(TcpStream::from_std) {
                     Ok(stream) => serve(AcceptedConnection { stream, from, proxy: None, permit }).await,
                     Err(e) => counts.record(Reason::AcceptFailed, &e),
                 }
             };
-            self.tasks.spawn_on(moved, &to)
+            self.tasks.spawn_on(moved, &runtime)
         };
-        watch.set_initial_task(task.abort_handle());
+        state.set_initial_task(task.abort_handle());
     }
 
     /// Sends the rejection response and lingers. Closing with unread data would reset the connection and could discard
