@@ -37,7 +37,7 @@ fn headers(criterion: &mut Criterion) {
     });
     criterion.bench_function("determine body framing", |bench| {
         let request = request();
-        bench.iter(|| framing::of_stream(black_box(&request), false));
+        bench.iter(|| framing::of_open_stream(black_box(&request)));
     });
     criterion.bench_function("header list size", |bench| {
         let request = request();

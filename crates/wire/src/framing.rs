@@ -80,14 +80,18 @@ pub fn decimal(digits: &[u8]) -> Option<u64> {
     Some(number)
 }
 
-/// Returns the framing of an HTTP/2 request. `ended` is whether its head had END_STREAM set.
-pub fn of_stream(headers: &HeaderMap, ended: bool) -> Result<Framing, BadFraming> {
-    match (content_length(headers)?, ended) {
+/// Returns the framing of an HTTP/2 request whose head left its stream open.
+pub fn of_open_stream(headers: &HeaderMap) -> Result<Framing, BadFraming> {
+    Ok(content_length(headers)?.map_or(Framing::Open, Framing::Length))
+}
+
+/// Returns the framing of an HTTP/2 request whose head had END_STREAM set.
+pub fn of_ended_stream(headers: &HeaderMap) -> Result<Framing, BadFraming> {
+    match content_length(headers)? {
+        None => Ok(Framing::Absent),
+        Some(0) => Ok(Framing::Length(0)),
         // A declared body that never arrives is malformed (RFC 9113, section 8.1.1).
-        (Some(length), true) if length > 0 => Err(BadFraming::Length),
-        (Some(length), _) => Ok(Framing::Length(length)),
-        (None, true) => Ok(Framing::Absent),
-        (None, false) => Ok(Framing::Open),
+        Some(_) => Err(BadFraming::Length),
     }
 }
 
@@ -177,11 +181,11 @@ mod tests {
     #[test]
     fn a_body_is_framed_by_what_was_sent() {
         let with_length = |length: &str| map(&[("content-length", length)]);
-        assert_eq!(of_stream(&map(&[]), true), Ok(Framing::Absent));
-        assert_eq!(of_stream(&map(&[]), false), Ok(Framing::Open));
-        assert_eq!(of_stream(&with_length("0"), true), Ok(Framing::Length(0)));
-        assert_eq!(of_stream(&with_length("5"), false), Ok(Framing::Length(5)));
-        assert_eq!(of_stream(&with_length("5"), true), Err(BadFraming::Length));
+        assert_eq!(of_ended_stream(&map(&[])), Ok(Framing::Absent));
+        assert_eq!(of_open_stream(&map(&[])), Ok(Framing::Open));
+        assert_eq!(of_ended_stream(&with_length("0")), Ok(Framing::Length(0)));
+        assert_eq!(of_open_stream(&with_length("5")), Ok(Framing::Length(5)));
+        assert_eq!(of_ended_stream(&with_length("5")), Err(BadFraming::Length));
     }
 
     #[test]

@@ -95,7 +95,8 @@ impl ServiceRequest {
         }
         let framing = match &upgrade {
             Some(protocols) => framing::of_tunnelled_upgrade(protocols, &headers)?,
-            None => framing::of_stream(&headers, ended)?,
+            None if ended => framing::of_ended_stream(&headers)?,
+            None => framing::of_open_stream(&headers)?,
         };
         let trailers = if framing == Framing::Open { headers::announced_trailers(&headers) } else { None };
 

@@ -59,10 +59,10 @@ impl ParsedHead {
         let authority = validate(head)?;
         let empty_host = authority.is_none() && head.headers.contains_key(header::HOST);
         let protocols = protocols(head);
-        let body = if head.version == Version::HTTP_2 {
-            framing::of_stream(&head.headers, bodiless)?
-        } else {
-            framing(head, protocols.as_ref())?
+        let body = match head.version {
+            Version::HTTP_2 if bodiless => framing::of_ended_stream(&head.headers)?,
+            Version::HTTP_2 => framing::of_open_stream(&head.headers)?,
+            _ => framing(head, protocols.as_ref())?,
         };
         let (upgrade, destination) = upgrade(head, protocols, authority.as_ref())?;
         Ok(ParsedHead {
