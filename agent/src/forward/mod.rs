@@ -16,7 +16,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use piko_service::io::abort::AbortOnDrop;
-use piko_service::io::copy::copy_bidirectional;
+use piko_service::io::copy::{HalfClose, copy_bidirectional};
 use piko_wire::{DestinationAddr, EndpointId, EndpointKey};
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -163,7 +163,7 @@ async fn forward(near: AbortOnDrop, remote: Arc<Remote>, dialer: Arc<Dialer>) {
     let credentials = Credentials { tenant: endpoint.tenant.clone(), token: None };
     match dialer.dial_as(&endpoint.endpoint, destination.clone(), &credentials).await {
         Ok(far) => {
-            let ended = copy_bidirectional(near, far, std::future::pending(), false).await;
+            let ended = copy_bidirectional(near, far, std::future::pending(), HalfClose::Unlimited).await;
             debug!(%endpoint, ?ended, "connection ended");
         }
         Err(e) => {

@@ -42,7 +42,7 @@ impl ClientPools {
                 Pool::custom(Arc::new(move || connect(client)), self.config.idle_limits(), self.threads);
             // Idle connections are marked as reusable up front, or every client would wait once to see whether its own
             // closes.
-            pool.record_idle_reuse(true);
+            pool.assume_keeps_idle();
             pool
         })
     }

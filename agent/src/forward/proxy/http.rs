@@ -15,7 +15,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use parking_lot::Mutex;
-use piko_service::io::copy::copy_bidirectional;
+use piko_service::io::copy::{HalfClose, copy_bidirectional};
 use piko_service::limits::MAX_HEADERS;
 use piko_tunnel::io::BoxIo;
 use piko_wire::failure::AgentFailure;
@@ -83,7 +83,7 @@ pub(super) async fn serve(client: BoxIo, access: &Access) -> io::Result<()> {
     let tunnel = connection.tunnel.lock().take();
     let Some((upgrade, far)) = tunnel else { return Ok(()) };
     let near = TokioIo::new(upgrade.await.map_err(io::Error::other)?);
-    copy_bidirectional(near, far, std::future::pending(), false).await
+    copy_bidirectional(near, far, std::future::pending(), HalfClose::Unlimited).await
 }
 
 impl Connection<'_> {

@@ -5,7 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 use std::net::{Ipv4Addr, Ipv6Addr};
 
 use piko_service::io::abort::AbortOnDrop;
-use piko_service::io::copy::copy_bidirectional;
+use piko_service::io::copy::{HalfClose, copy_bidirectional};
 use piko_tunnel::io::Io;
 use piko_wire::DestinationAddr;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -46,7 +46,7 @@ pub(super) async fn serve(mut client: AbortOnDrop, access: &Access) -> Result<()
     match access.dial(&session, &destination).await {
         Ok(far) => {
             client.write_all(&Reply::Succeeded.encode()).await?;
-            copy_bidirectional(client, far, std::future::pending(), false).await
+            copy_bidirectional(client, far, std::future::pending(), HalfClose::Unlimited).await
         }
         Err(error) => refuse(&mut client, &Reply::of(&error).encode(), error.code()).await,
     }

@@ -19,17 +19,24 @@ use tokio_util::sync::CancellationToken;
 use super::deferred_write_error::DeferredWriteError;
 use crate::limits::LINGER;
 
+/// How long a connection may stay half-closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HalfClose {
+    /// There is no limit, because a command's output may long outlive its input. The node closes idle connections.
+    Unlimited,
+    /// The second direction gets `LINGER` to close after the first. This is for WebSockets.
+    Limited,
+}
+
 /// Copies in both directions until both reach EOF. If one peer aborts, both streams are dropped without a shutdown,
 /// which resets them.
 ///
-/// `gone` resolves when `near` disconnects, which reads cannot detect after its EOF. With `websocket`, the second
-/// direction gets `LINGER` to close after the first. Other protocols have no such limit, because a command's output
-/// may long outlive its input; the node closes idle connections.
+/// `gone` resolves when `near` disconnects, which reads cannot detect after its EOF.
 pub async fn copy_bidirectional(
     near: impl AsyncRead + AsyncWrite + Unpin + Send,
     far: impl AsyncRead + AsyncWrite + Unpin + Send,
     gone: impl Future<Output = ()> + Send,
-    websocket: bool,
+    half_close: HalfClose,
 ) -> Result<()> {
     let (mut from_near, mut to_near) = split(DeferredWriteError::new(near));
     let (mut from_far, mut to_far) = split(DeferredWriteError::new(far));
@@ -60,7 +67,7 @@ pub async fn copy_bidirectional(
     let ended = tokio::select! {
         ended = both => ended.map(drop),
         () = abandoned => Err(ErrorKind::ConnectionReset.into()),
-        () = closing, if websocket => Err(ErrorKind::TimedOut.into()),
+        () = closing, if half_close == HalfClose::Limited => Err(ErrorKind::TimedOut.into()),
     };
     if ended.is_err() {
         // Let the last data go out before the stream is reset.
@@ -113,7 +120,7 @@ mod tests {
         let (b, far) = pair().await;
         let a = AbortOnDrop::new(Box::new(a));
         let b = AbortOnDrop::new(Box::new(b));
-        (near, far, tokio::spawn(copy_bidirectional(a, b, pending(), false)))
+        (near, far, tokio::spawn(copy_bidirectional(a, b, pending(), HalfClose::Unlimited)))
     }
 
     #[tokio::test]
@@ -150,7 +157,7 @@ mod tests {
     async fn slow_reader_receives_the_final_data_of_a_service_that_resets() {
         let (mut near, slow) = duplex(4);
         let (to_service, mut service) = pair().await;
-        let task = tokio::spawn(copy_bidirectional(slow, to_service, pending(), false));
+        let task = tokio::spawn(copy_bidirectional(slow, to_service, pending(), HalfClose::Unlimited));
         near.write_all(b"an upload, and more").await.unwrap();
         service.write_all(b"that is too much for me").await.unwrap();
         service.peek(&mut [0]).await.unwrap();

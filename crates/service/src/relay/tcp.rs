@@ -21,7 +21,7 @@ use super::exchange::{ByteCounts, count};
 use crate::client::connect::timed_out;
 use crate::client::error::{AgentFailure, NoResponse};
 use crate::io::abort::AbortOnDrop;
-use crate::io::copy::copy_bidirectional;
+use crate::io::copy::{HalfClose, copy_bidirectional};
 
 /// Returns whether a CONNECT stream carries datagrams.
 pub fn is_udp_flow(request: &Request<Receiver>) -> bool {
@@ -68,7 +68,7 @@ pub async fn copy(
 
         let ended = tokio::select! {
             biased;
-            ended = copy_bidirectional(client_io, service_io, gone, false) => ended,
+            ended = copy_bidirectional(client_io, service_io, gone, HalfClose::Unlimited) => ended,
             () = abort => Err(std::io::ErrorKind::ConnectionAborted.into()),
         };
         // The debug level is enough, because both peers have seen how the connection ended.

@@ -22,7 +22,7 @@ use crate::client::error::{AgentFailure, NoResponse};
 use crate::client::head::ResponseHead;
 use crate::client::pool::{Pool, PooledConnection};
 use crate::client::request::ServiceRequest;
-use crate::io::copy::copy_bidirectional;
+use crate::io::copy::{HalfClose, copy_bidirectional};
 use crate::limits::LINGER;
 
 /// Reads the body of an upgrade request. Returns it with any bytes of the new protocol that followed. The node buffers
@@ -86,7 +86,8 @@ pub async fn serve(
     let service_io = service_io.map_err(|_| NoResponse::ClientGone)?;
     let send = send_upgraded(parts, protocol, respond, &ctx)?;
 
-    let websocket = headers::has_token(&requested, "websocket");
+    let half_close =
+        if headers::has_token(&requested, "websocket") { HalfClose::Limited } else { HalfClose::Unlimited };
     let client_io = TunnelStream::new(send, stream, unread);
     let gone = client_io.reset();
     let up = AtomicU64::new(0);
@@ -94,7 +95,7 @@ pub async fn serve(
     let client_io = InspectReader::new(client_io, observer(&up, ctx.tap(Direction::Up)));
     let service_io = InspectReader::new(service_io, observer(&down, ctx.tap(Direction::Down)));
     // An error is not a failure of the request, because both peers have seen how the connection ended.
-    let _ = copy_bidirectional(client_io, service_io, gone, websocket).await;
+    let _ = copy_bidirectional(client_io, service_io, gone, half_close).await;
     let bytes = Some(ByteCounts { up: body_length + up.into_inner(), down: down.into_inner() });
     Ok(ResponseSummary { bytes, first_byte_at, ..StatusCode::SWITCHING_PROTOCOLS.into() })
 }

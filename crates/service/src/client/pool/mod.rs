@@ -207,8 +207,14 @@ impl Pool {
         !self.keeps_idle.load(Relaxed) && !head.is_retryable()
     }
 
+    /// Assumes that the service keeps idle connections open, until one fails. A request that cannot be retried then
+    /// does not wait to see whether its connection closes.
+    pub fn assume_keeps_idle(&self) {
+        self.keeps_idle.store(true, Relaxed);
+    }
+
     /// Records whether an idle connection served another request.
-    pub fn record_idle_reuse(&self, kept: bool) {
+    fn record_idle_reuse(&self, kept: bool) {
         // Every thread reads this, so write only on a change.
         if self.keeps_idle.load(Relaxed) != kept {
             self.keeps_idle.store(kept, Relaxed);
