@@ -89,7 +89,7 @@ impl Client {
     /// second.
     pub(crate) async fn send_continue(&self, keep_alive: bool, limit: Option<Duration>) -> Result<()> {
         self.set_keep_alive(keep_alive);
-        self.queue_head(ResponseHeader::build_no_case(StatusCode::CONTINUE, Some(0))?, false)?;
+        self.queue_head(ResponseHeader::build_no_case(StatusCode::CONTINUE, Some(0))?)?;
         self.flush(limit).await
     }
 
@@ -154,18 +154,26 @@ impl Client {
         poll_fn(|cx| self.exchange.poll_peek(cx, offset)).await.map_err(|e| e.into_down())
     }
 
-    /// Queues a final or informational response head. `end` means that no body follows. The service's `Date` is kept,
-    /// because caches compute age from it, and one is added if missing (RFC 9110, section 6.6.1).
-    pub(crate) fn queue_head(&self, mut head: ResponseHeader, end: bool) -> Result<()> {
-        if !head.status.is_informational() && !head.headers.contains_key(header::DATE) {
-            head.insert_header(header::DATE, get_cached_date())?;
-        }
-        self.exchange.send_head(head, end)
+    /// Queues a final or informational response head, and leaves the response open.
+    pub(crate) fn queue_head(&self, mut head: ResponseHeader) -> Result<()> {
+        add_missing_date(&mut head)?;
+        self.exchange.send_head(head, false)
+    }
+
+    /// Queues a final response head that ends the response, because no body follows.
+    pub(crate) fn queue_head_only(&self, mut head: ResponseHeader) -> Result<()> {
+        add_missing_date(&mut head)?;
+        self.exchange.send_head(head, true)
     }
 
     /// Queues a response body chunk. Call [`Client::flush`] before the next one, unless [`Client::has_room`].
-    pub(crate) fn queue(&self, data: Bytes, end: bool) -> Result<()> {
-        self.exchange.queue(data, end)
+    pub(crate) fn queue_chunk(&self, data: Bytes) -> Result<()> {
+        self.exchange.queue(data, false)
+    }
+
+    /// Queues a response body chunk that ends the response.
+    pub(crate) fn queue_last_chunk(&self, data: Bytes) -> Result<()> {
+        self.exchange.queue(data, true)
     }
 
     /// Returns whether another chunk can be batched into the pending write.
@@ -225,6 +233,15 @@ impl Client {
         };
         let _ = timeout(time, discarding).await;
     }
+}
+
+/// Adds `Date` to a final response that has none (RFC 9110, section 6.6.1). The service's own is kept, because caches
+/// compute age from it.
+fn add_missing_date(head: &mut ResponseHeader) -> Result<()> {
+    if !head.status.is_informational() && !head.headers.contains_key(header::DATE) {
+        head.insert_header(header::DATE, get_cached_date())?;
+    }
+    Ok(())
 }
 
 /// Runs `work` with an optional timeout.

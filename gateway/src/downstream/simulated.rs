@@ -75,12 +75,11 @@ impl Exchange {
         self.response_head().is_some_and(|head| head.status == StatusCode::SWITCHING_PROTOCOLS)
     }
 
-    fn send(&self, part: Received, end: bool) -> Result<()> {
+    fn send(&self, part: Received) -> Result<()> {
         match &*self.output.lock() {
-            Some(output) => output.send(part).map_err(|_| disconnected())?,
-            None => return Err(disconnected()),
+            Some(output) => output.send(part).map_err(|_| disconnected()),
+            None => Err(disconnected()),
         }
-        if end { self.send_end(None) } else { Ok(()) }
     }
 }
 
@@ -115,12 +114,14 @@ impl ClientExchange for Exchange {
         self.stats.check_no_response()?;
         let status = head.status;
         self.stats.set_response_head(head);
-        self.send(Received::Head(status), end)
+        self.send(Received::Head(status))?;
+        if end { self.send_end(None) } else { Ok(()) }
     }
 
     fn queue(&self, data: Bytes, end: bool) -> Result<()> {
         self.stats.count_sent(data.len());
-        self.send(Received::Data(data), end)
+        self.send(Received::Data(data))?;
+        if end { self.send_end(None) } else { Ok(()) }
     }
 
     fn has_room(&self) -> bool {
@@ -128,7 +129,7 @@ impl ClientExchange for Exchange {
     }
 
     fn send_end(&self, _: Option<HeaderMap>) -> Result<()> {
-        self.send(Received::End, false)
+        self.send(Received::End)
     }
 
     fn poll_flush(&self, _: &mut Context<'_>) -> Poll<Result<()>> {

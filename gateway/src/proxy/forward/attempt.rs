@@ -256,7 +256,7 @@ impl Attempt<'_> {
         if is_local || self.session.req_header().version < Version::HTTP_11 {
             return Ok(());
         }
-        self.client.queue_head(ResponseHeader::from(head), false).map_err(AttemptError::Client)?;
+        self.client.queue_head(ResponseHeader::from(head)).map_err(AttemptError::Client)?;
         self.client.flush(None).now_or_never().unwrap_or(Ok(())).map_err(AttemptError::Client)
     }
 }

@@ -47,7 +47,8 @@ pub(super) async fn copy_body(
         match next {
             None => {}
             Some(Ok(Next::Data { data, end })) => {
-                client.queue(data, end).map_err(AttemptError::Client)?;
+                let queued = if end { client.queue_last_chunk(data) } else { client.queue_chunk(data) };
+                queued.map_err(AttemptError::Client)?;
                 ended = end;
                 // A large frame usually follows a small one (see `frame_size::unaligned`), and the two share a write.
                 if !ended

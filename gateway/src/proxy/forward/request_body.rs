@@ -213,7 +213,7 @@ impl RequestBody {
         idle_timeout: Option<Duration>,
     ) -> Result<(), AttemptError> {
         for chunk in self.buffered.clone() {
-            if !self.send_chunk(client, stream, progress, chunk, false).await? {
+            if !self.send_chunk(client, stream, progress, chunk, ChunkPosition::NotLast).await? {
                 return Ok(());
             }
         }
@@ -221,7 +221,9 @@ impl RequestBody {
         while self.ended.is_none() && self.transformed.is_some() {
             let data = Box::pin(self.read_transformed(client, idle_timeout)).await?;
             progress.touch();
-            if !data.is_empty() && !self.send_chunk(client, stream, progress, data, false).await? {
+            if !data.is_empty()
+                && !self.send_chunk(client, stream, progress, data, ChunkPosition::NotLast).await?
+            {
                 return Ok(());
             }
         }
@@ -239,7 +241,8 @@ impl RequestBody {
             if end {
                 self.ended = Some(End::default());
             }
-            if !self.send_chunk(client, stream, progress, data, end).await? {
+            let position = if end { ChunkPosition::Last } else { ChunkPosition::NotLast };
+            if !self.send_chunk(client, stream, progress, data, position).await? {
                 return Ok(());
             }
             progress.touch();
@@ -280,7 +283,7 @@ impl RequestBody {
         stream: &mut Sender,
         progress: &Progress,
         data: Bytes,
-        end: bool,
+        position: ChunkPosition,
     ) -> Result<bool, AttemptError> {
         let disconnected = async {
             Box::pin(sleep(STALLED_AFTER)).await;
@@ -288,7 +291,7 @@ impl RequestBody {
         };
         tokio::select! {
             biased;
-            sent = send_filtered(&mut self.filters, stream, progress, data, end) => sent,
+            sent = send_filtered(&mut self.filters, stream, progress, data, position) => sent,
             error = disconnected => Err(AttemptError::Client(error)),
         }
     }
@@ -404,14 +407,24 @@ async fn skip_rest(client: &Client) -> Result<(), AttemptError> {
     Ok(())
 }
 
+/// The position of a chunk in the body that is sent upstream.
+#[derive(Clone, Copy)]
+pub(super) enum ChunkPosition {
+    /// The stream stays open after the chunk, for more data, trailers or a separate end.
+    NotLast,
+    /// The chunk ends the stream.
+    Last,
+}
+
 /// Sends a chunk through the body's filters, if it has any. Returns `false` if the upstream has stopped reading.
 pub(super) async fn send_filtered(
     filters: &mut Option<Box<BodyStream>>,
     stream: &mut Sender,
     progress: &Progress,
     data: Bytes,
-    end: bool,
+    position: ChunkPosition,
 ) -> Result<bool, AttemptError> {
+    let end = matches!(position, ChunkPosition::Last);
     let Some(filters) = filters else { return Ok(stream.data(data, end).await.is_ok()) };
     filters.push(data);
     if end {

@@ -54,7 +54,8 @@ pub(super) async fn relay(
     }
 
     let ended = body.is_ended();
-    attempt.client.queue_head(head, ended).map_err(AttemptError::Client)?;
+    let queued = if ended { attempt.client.queue_head_only(head) } else { attempt.client.queue_head(head) };
+    queued.map_err(AttemptError::Client)?;
     copy_body(attempt, body, ended).await
 }
 

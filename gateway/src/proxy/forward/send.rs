@@ -121,7 +121,9 @@ async fn send_upgrade(
     if length > 0 {
         request.headers_mut().insert(headers::UPGRADE_BODY, HeaderValue::from(length));
     }
-    let (response, stream) = attempt.transport.send_request(sender, request, false)?;
+    // The stream stays open even without a body, because it carries the upgraded protocol.
+    let end_stream = false;
+    let (response, stream) = attempt.transport.send_request(sender, request, end_stream)?;
     upgrade::run(attempt, response, stream, body).await
 }
 

@@ -23,7 +23,7 @@ use super::copy::filter_head;
 use super::early_data;
 use super::error::AttemptError;
 use super::headers::switching_protocols;
-use super::request_body::send_filtered;
+use super::request_body::{ChunkPosition, send_filtered};
 use super::response::note_remote_agent;
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
@@ -86,7 +86,7 @@ pub(crate) async fn run(
     // A connection's lifetime does not reflect the load on the service.
     attempt.release_permits();
     let client = attempt.client;
-    client.queue_head(head, false).map_err(AttemptError::Client)?;
+    client.queue_head(head).map_err(AttemptError::Client)?;
     client.flush(attempt.gateway.timeouts.write).await.map_err(AttemptError::Client)?;
     splice(attempt, upgrade, stream, ResponseBody::new(body, attempt.ctx.body_filters(Body::Response))).await
 }
@@ -189,7 +189,7 @@ async fn copy_to_upstream(
                 data.advance(skipped);
                 already_sent -= skipped;
                 activity.touch();
-                if !send_filtered(&mut filters, stream, activity, data, false).await? {
+                if !send_filtered(&mut filters, stream, activity, data, ChunkPosition::NotLast).await? {
                     // The download direction reports how the upstream ended.
                     return Ok(());
                 }
@@ -250,6 +250,6 @@ async fn copy_to_client(
 
 /// Writes bytes to the client. The connection enforces the write timeout.
 async fn write_to_client(client: &Client, data: Bytes) -> Result<(), AttemptError> {
-    client.queue(data, false).map_err(AttemptError::Client)?;
+    client.queue_chunk(data).map_err(AttemptError::Client)?;
     client.flush(None).await.map_err(AttemptError::Client)
 }

@@ -92,9 +92,11 @@ pub(super) async fn send(
     let empty = body.is_empty() || session.req_header().method == Method::HEAD;
     let client = Client::of(&session.downstream_session)?;
     gateway.close_if_draining(&client);
-    client.queue_head(head, empty)?;
-    if !empty {
-        client.queue(body, true)?;
+    if empty {
+        client.queue_head_only(head)?;
+    } else {
+        client.queue_head(head)?;
+        client.queue_last_chunk(body)?;
     }
     client.flush(gateway.timeouts.write).await?;
     if !ctx.expects_continue {
