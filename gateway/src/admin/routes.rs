@@ -130,10 +130,13 @@ async fn dispatch(request: &Request<Incoming>, state: &State) -> AdminResponse {
         return not_found();
     }
     let inspected = requests::parse(request.method(), request.uri().path(), request.uri().query());
-    if (is_command || inspected.is_some())
-        && let Some(refusal) = commands::refusal(state, request.uri().path(), remote.is_some())
-    {
-        return refusal;
+    if is_command || inspected.is_some() {
+        if let Some(refusal) = commands::refusal(state, request.uri().path()) {
+            return refusal;
+        }
+        if remote.is_some() && !state.links_authenticated {
+            return commands::open_links();
+        }
     }
     if let Some(node) = remote {
         return forward::to_node(&node, state, request).await;

@@ -75,11 +75,23 @@ fn digest(conn: &Conn) -> Arc<Digest> {
     })
 }
 
-/// Returns whether ALPN (RFC 7301) selected HTTP/2, or `None` without TLS.
-pub(crate) fn negotiated_http2(conn: &Conn) -> Option<bool> {
+/// What ALPN (RFC 7301) says about the HTTP version of a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Alpn {
+    /// The TLS handshake selected `h2`.
+    Http2,
+    /// The TLS handshake selected another protocol, or none.
+    Http1,
+    /// The connection has no TLS, so only its first bytes tell the version.
+    NoTls,
+}
+
+/// Returns the outcome of a connection's protocol negotiation.
+pub(crate) fn alpn(conn: &Conn) -> Alpn {
     match conn.io() {
-        Io::Plain(_) => None,
-        Io::Tls(stream) => Some(stream.get_ref().1.alpn_protocol() == Some(b"h2")),
+        Io::Plain(_) => Alpn::NoTls,
+        Io::Tls(stream) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => Alpn::Http2,
+        Io::Tls(_) => Alpn::Http1,
     }
 }
 

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{client_hello, h1, h2, raw};
 use crate::config::TlsMode;
-use crate::downstream::conn;
+use crate::downstream::conn::{self, Alpn};
 use crate::downstream::raw::Entrance;
 use crate::names::PublicPort;
 use crate::proxy::worker::WorkerProxy;
@@ -56,9 +56,10 @@ impl App {
         }
 
         let Some(mut conn) = self.tls.open(accepted, limits).await else { return };
-        let http2 = match conn::negotiated_http2(&conn) {
-            Some(negotiated) => negotiated,
-            None => tokio::select! {
+        let http2 = match conn::alpn(&conn) {
+            Alpn::Http2 => true,
+            Alpn::Http1 => false,
+            Alpn::NoTls => tokio::select! {
                 biased;
                 detected = conn.speaks_http2() => detected,
                 () = self.close_idle.cancelled() => return,

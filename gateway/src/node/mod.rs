@@ -41,6 +41,7 @@ use crate::admin;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::peer;
+use crate::peer::readiness::{self, Readiness};
 use crate::runtime::address;
 use crate::runtime::workers::Workers;
 pub use error::StartError;
@@ -235,7 +236,7 @@ impl Node {
     }
 
     async fn has_ready_peer(&self) -> bool {
-        peer::readiness::any_ready(&self.admin.links).await == Some(true)
+        readiness::of_others(&self.admin.links).await == Readiness::SomeReady
     }
 
     async fn wait_for_keys(&self) {

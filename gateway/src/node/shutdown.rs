@@ -22,7 +22,8 @@ use crate::admin::Admin;
 use crate::cluster::Cluster;
 use crate::events::Handover;
 use crate::ingress::{IDLE_GRACE, Proxy};
-use crate::peer::{PeerPort, goodbye, readiness};
+use crate::peer::readiness::{self, Readiness};
+use crate::peer::{PeerPort, goodbye};
 use crate::plugins::Plugins;
 use crate::runtime::phase::Lifecycle;
 use crate::runtime::tasks::Tasks;
@@ -97,7 +98,7 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
     // Held clients need the agents that are still connecting.
     let _ = timeout_at(deadline, proxy.wait_for_held_clients()).await;
     let links = handover.links.clone();
-    let is_alone = || async { readiness::any_ready(&links).await == Some(false) };
+    let is_alone = || async { readiness::of_others(&links).await == Readiness::NoneReady };
     let is_last = tokio::time::timeout(grace / 4, is_alone()).await == Ok(true);
     if is_last {
         info!("shutting down: no other node; serving until open streams finish");

@@ -50,7 +50,7 @@ pub(super) async fn admit(
     let as_sent = AsSent::read(head).unwrap_or_else(|| {
         // A node of an earlier release does not describe the client, so the forwarding headers are used instead.
         let client = client_chain::relayed_client(&head.headers, &last_hop.trusted_proxies);
-        let is_secure = forwarded::is_forwarded_secure(&head.headers) == Some(true);
+        let is_secure = forwarded::original_scheme(&head.headers) == Some("https");
         AsSent::new(client, is_secure, Some(head))
     });
     let host = head.uri.authority().map_or("", |authority| authority.as_str());

@@ -27,10 +27,25 @@ async fn is_ready(links: &Links, node: &NodeId) -> bool {
     query(links, node, &Method::GET, "/ready").await.is_ok_and(|response| response.status.is_success())
 }
 
-/// Returns whether another node is ready, or `None` if none has said so and a response is overdue. Each node is
-/// queried, because one that is starting, drained or shutting down is an active member too.
-pub(crate) async fn any_ready(links: &Links) -> Option<bool> {
+/// The readiness of the other nodes, taken together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    /// At least one node is ready.
+    SomeReady,
+    /// Every node has refused or failed the query, or there is no other node.
+    NoneReady,
+    /// No node has said that it is ready, and a response is overdue.
+    Unknown,
+}
+
+/// Returns the readiness of the other nodes. Each is queried, because one that is starting, drained or shutting down is
+/// an active member too.
+pub(crate) async fn of_others(links: &Links) -> Readiness {
     let nodes = links.table().active_remotes();
     let pending: FuturesUnordered<_> = nodes.iter().map(|node| is_ready(links, &node.id)).collect();
-    timeout(TIMEOUT, pending.any(std::future::ready)).await.ok()
+    match timeout(TIMEOUT, pending.any(std::future::ready)).await {
+        Ok(true) => Readiness::SomeReady,
+        Ok(false) => Readiness::NoneReady,
+        Err(_) => Readiness::Unknown,
+    }
 }

@@ -23,7 +23,7 @@ use crate::admin::message::query::value;
 use crate::admin::message::response::{AdminResponse, error, json};
 use crate::admin::state::State;
 use crate::admin::status::view;
-use crate::peer::readiness;
+use crate::peer::readiness::{self, Readiness};
 use crate::runtime::phase::Phase;
 
 /// Whether the request is an admin command.
@@ -35,9 +35,8 @@ pub(crate) fn is_command(method: &Method, path: &str) -> bool {
     )
 }
 
-/// Returns the error response if commands and inspector queries are not allowed. `remote` is whether the request
-/// targets another node.
-pub(crate) fn refusal(state: &State, path: &str, remote: bool) -> Option<AdminResponse> {
+/// Returns the error response if commands and inspector queries are not allowed on this port.
+pub(crate) fn refusal(state: &State, path: &str) -> Option<AdminResponse> {
     if !state.auth().guards.operators.requires_token() {
         let alternative = match path {
             "/reload" => ", or send the node SIGHUP",
@@ -49,7 +48,7 @@ pub(crate) fn refusal(state: &State, path: &str, remote: bool) -> Option<AdminRe
         );
         return Some(error(StatusCode::FORBIDDEN, "open_port", &message));
     }
-    (remote && !state.links_authenticated).then(open_links)
+    None
 }
 
 pub(crate) fn open_links() -> AdminResponse {
@@ -123,7 +122,7 @@ fn no_other_node() -> AdminResponse {
 }
 
 async fn another_node_ready(state: &State) -> bool {
-    readiness::any_ready(&state.links).await == Some(true)
+    readiness::of_others(&state.links).await == Readiness::SomeReady
 }
 
 fn resume(state: &State) -> AdminResponse {

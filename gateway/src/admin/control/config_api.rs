@@ -96,7 +96,7 @@ pub(crate) async fn handle(
 }
 
 async fn export(headers: &HeaderMap, state: &State) -> AdminResponse {
-    if let Some(refusal) = commands::refusal(state, EXPORT_PATH, false) {
+    if let Some(refusal) = commands::refusal(state, EXPORT_PATH) {
         return refusal;
     }
     // With its own deletion beside it, a restore would take the tenant for its successor.
@@ -145,7 +145,7 @@ async fn write(
     request: Request<Incoming>,
     state: Arc<State>,
 ) -> Result<AdminResponse, Box<AdminResponse>> {
-    if let Some(refusal) = commands::refusal(&state, request.uri().path(), false) {
+    if let Some(refusal) = commands::refusal(&state, request.uri().path()) {
         return Err(refusal.into());
     }
     let dynamic = match &state.dynamic {
@@ -164,8 +164,8 @@ async fn write(
     };
     let edit = |document: &Document| {
         let revision = resource.revision(document);
-        if matches(&head.headers, header::IF_MATCH, revision) == Some(false)
-            || matches(&head.headers, header::IF_NONE_MATCH, revision) == Some(true)
+        if compare_tags(&head.headers, header::IF_MATCH, revision) == Tags::Differ
+            || compare_tags(&head.headers, header::IF_NONE_MATCH, revision) == Tags::Match
         {
             return Err(WriteError::PreconditionFailed);
         }
@@ -228,19 +228,36 @@ async fn read_edits(
     parsed.await.map_err(|e| invalid(e.to_string()))?.map_err(invalid)
 }
 
-/// Whether a conditional header names the revision. `None` if the request does not have it. A weak tag counts, since a
-/// proxy that compresses the response weakens it.
-fn matches(headers: &HeaderMap, name: HeaderName, revision: Option<u64>) -> Option<bool> {
+/// How the entity tags of a conditional header relate to a resource's revision.
+#[derive(PartialEq, Eq)]
+enum Tags {
+    /// The request does not have the header.
+    Absent,
+    /// A tag names the revision.
+    Match,
+    /// No tag names the revision, or the resource has none.
+    Differ,
+}
+
+/// Compares the tags of a conditional header with a revision. A weak tag counts, since a proxy that compresses the
+/// response weakens it.
+fn compare_tags(headers: &HeaderMap, name: HeaderName, revision: Option<u64>) -> Tags {
     let mut tags = headers
         .get_all(name)
         .iter()
         .flat_map(|value| value.to_str().unwrap_or_default().split(','))
         .peekable();
-    tags.peek()?;
+    if tags.peek().is_none() {
+        return Tags::Absent;
+    }
+
     let is_same = |tag: &str, revision| {
         tag == "*" || tag.trim_start_matches("W/").trim_matches('"').parse() == Ok(revision)
     };
-    Some(revision.is_some_and(|revision| tags.any(|tag| is_same(tag.trim(), revision))))
+    match revision {
+        Some(revision) if tags.any(|tag| is_same(tag.trim(), revision)) => Tags::Match,
+        _ => Tags::Differ,
+    }
 }
 
 async fn subject(headers: &HeaderMap, state: &State) -> Option<String> {

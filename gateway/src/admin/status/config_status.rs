@@ -70,10 +70,17 @@ pub(crate) fn local(state: &State) -> ConfigStatus {
         _ => "file",
     };
     let ports = state.dynamic.as_ref().map(|dynamic| dynamic.port_errors()).unwrap_or_default();
-    let errors = overlay.errors.iter().map(|(key, error)| (key, &error.message, error.closed));
-    let errors = errors.chain(ports.iter().map(|(key, error)| (key, error, false)));
-    let errors =
-        errors.map(|(key, error, closed)| EntryRow { entry: key.to_string(), error: error.clone(), closed });
+    let errors = overlay.errors.iter().map(|(key, error)| EntryRow {
+        entry: key.to_string(),
+        error: error.message.clone(),
+        closed: error.closed,
+    });
+    let port_errors = ports.iter().map(|(key, error)| EntryRow {
+        entry: key.to_string(),
+        error: error.clone(),
+        closed: false,
+    });
+    let errors = errors.chain(port_errors);
     let outdated = closed.iter().map(|id| EntryRow {
         entry: format!("tenants/{id}"),
         error: CLOSED.into(),

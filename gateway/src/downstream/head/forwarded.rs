@@ -107,9 +107,9 @@ impl ClientInfo {
     /// Returns whether the client used TLS, to this node or to a trusted proxy.
     pub(crate) fn is_secure(&self, headers: &HeaderMap) -> bool {
         if self.trusted
-            && let Some(is_secure) = is_forwarded_secure(headers)
+            && let Some(scheme) = original_scheme(headers)
         {
-            return is_secure;
+            return scheme == "https";
         }
         self.scheme == "https"
     }
@@ -172,11 +172,12 @@ fn is_forwarding_header(name: &HeaderName) -> bool {
     *name == FORWARDED || *name == REAL_IP || name.as_str().starts_with("x-forwarded-")
 }
 
-/// Returns whether the first proxy received the request over TLS, or `None` without `X-Forwarded-Proto`. Traefik writes
-/// `wss` for a WebSocket.
-pub(crate) fn is_forwarded_secure(headers: &HeaderMap) -> Option<bool> {
+/// Returns the scheme by which the first proxy received the request, `http` or `https`, if `X-Forwarded-Proto` is
+/// present. Traefik writes `wss` for a WebSocket.
+pub(crate) fn original_scheme(headers: &HeaderMap) -> Option<&'static str> {
     let first = headers.get(PROTO)?.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii();
-    Some(first.eq_ignore_ascii_case(b"https") || first.eq_ignore_ascii_case(b"wss"))
+    let is_secure = first.eq_ignore_ascii_case(b"https") || first.eq_ignore_ascii_case(b"wss");
+    Some(if is_secure { "https" } else { "http" })
 }
 
 /// Formats one element of `Forwarded` (RFC 7239, section 4).

@@ -42,11 +42,7 @@ pub(super) fn anonymous_head(
 
 /// `http` or `https`, as the client sees it. A trusted proxy's `X-Forwarded-Proto` takes precedence.
 pub(super) fn scheme(session: &Session) -> &'static str {
-    match forwarded::is_forwarded_secure(&session.req_header().headers) {
-        Some(true) => "https",
-        Some(false) => "http",
-        None => forwarded::scheme(session),
-    }
+    forwarded::original_scheme(&session.req_header().headers).unwrap_or_else(|| forwarded::scheme(session))
 }
 
 pub(super) fn claims_json(claims: &Claims) -> Bytes {
