@@ -127,7 +127,9 @@ pub(super) fn validate(
             return Err(Invalid::new(format!("{key}.logins[{i}].allow_emails[{j}]"), message));
         }
     }
-    let encoded = for_nodes(allow_ips, logins, false).and_then(|policy| serde_json::to_vec(&policy).ok());
+    let has_destinations = false;
+    let encoded =
+        for_nodes(allow_ips, logins, has_destinations).and_then(|policy| serde_json::to_vec(&policy).ok());
     if encoded.is_some_and(|encoded| encoded.len() > MAX_POLICY) {
         let message = format!(
             "allow_ips and logins exceed {} KiB; use ranges and patterns, or the nodes' proxy.endpoints",
