@@ -99,11 +99,12 @@ pub(super) fn identity(response: &HeaderMap, copied: &[HeaderName]) -> Identity 
 /// Returns the edits that replace the request's values of the `copied` headers with those of the response. None of them
 /// is known to be a credential.
 fn copies(response: &HeaderMap, copied: &[HeaderName]) -> Vec<(Edit, bool)> {
+    let is_credential = false;
     let mut edits = Vec::new();
     for name in response.keys().filter(|name| copied.contains(name)) {
         for (at, value) in response.get_all(name).iter().enumerate() {
             let edit = if at == 0 { Edit::Set } else { Edit::Append };
-            edits.push((edit(name.clone(), value.clone()), false));
+            edits.push((edit(name.clone(), value.clone()), is_credential));
         }
     }
     edits
