@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 pub(crate) const KEY: &str = "0123456789abcdef0123456789abcdef";
 
 pub(crate) fn sign_with(key: &str, claims: Value) -> String {
-    jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(key.as_bytes())).unwrap()
+    jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(key.as_bytes()).unwrap())
+        .unwrap()
 }
 
 pub(crate) fn sign(claims: Value) -> String {

@@ -158,8 +158,12 @@ impl World {
         let exp = UNIX_EPOCH.elapsed().unwrap().as_secs() + lifetime;
         let piko = json!({"endpoints": ["app", "udp", "guarded", "clone"]});
         let claims = json!({"sub": "site", "jti": id.to_string(), "exp": exp, "piko": piko});
-        Ok(jsonwebtoken::encode(&Header::default(), &claims, &EncodingKey::from_secret(KEY.as_bytes()))
-            .unwrap())
+        Ok(jsonwebtoken::encode(
+            &Header::default(),
+            &claims,
+            &EncodingKey::from_secret(KEY.as_bytes()).unwrap(),
+        )
+        .unwrap())
     }
 
     pub(crate) fn start_agent(self: &Arc<Self>, site: Site) {

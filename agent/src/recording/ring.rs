@@ -164,7 +164,7 @@ mod tests {
     use piko_service::relay::Direction;
     use piko_units::ByteSize;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::super::capture::RecordedRequest;
     use super::*;

@@ -26,6 +26,10 @@ struct Header {
     alg: String,
 }
 
+/// A secret that signs as the empty one does, because HMAC pads its key with zeros (RFC 2104, section 2). jsonwebtoken
+/// refuses to sign with an empty one, but a forger can.
+pub(crate) const EMPTY_SECRET: &str = "\0";
+
 /// Checks that a token is accepted only with the right key and algorithm, and permits only the endpoints it lists.
 ///
 /// The input is a header and a payload, separated by a newline. It is signed here with right and wrong keys.
@@ -35,8 +39,10 @@ pub fn token(input: &[u8]) {
     let (header, payload) =
         input.split_at(input.iter().position(|byte| *byte == b'\n').unwrap_or(input.len()));
     let message = format!("{}.{}", encoded(header), encoded(payload));
-    for (secret, ours) in [(SECRET, true), ("another secret of thirty-two bytes", false), ("", false)] {
-        let key = EncodingKey::from_secret(secret.as_bytes());
+    for (secret, ours) in
+        [(SECRET, true), ("another secret of thirty-two bytes", false), (EMPTY_SECRET, false)]
+    {
+        let key = EncodingKey::from_secret(secret.as_bytes()).expect("the secret is not empty");
         let signature = encoded(
             &crate::signature::sign(Algorithm::HS256, &key, message.as_bytes()).expect("any secret signs"),
         );
@@ -100,7 +106,8 @@ mod tests {
         let header = br#"{"alg":"HS256"}"#;
         let payload = br#"{"piko":{"endpoints":["a"]}}"#;
         let message = format!("{}.{}", super::encoded(header), super::encoded(payload));
-        let key = jsonwebtoken::EncodingKey::from_secret(super::SECRET.as_bytes());
+        let key = jsonwebtoken::EncodingKey::from_secret(super::SECRET.as_bytes())
+            .expect("the secret is not empty");
         let signature = jsonwebtoken::crypto::sign(message.as_bytes(), &key, jsonwebtoken::Algorithm::HS256);
         let claims =
             super::verify(&format!("{message}.{}", signature.expect("signed"))).expect("valid token");

@@ -52,7 +52,7 @@ impl IdTokenVerifier {
         let audience = client_id.to_owned();
         Ok(IdTokenVerifier {
             keys: keys.unwrap_or(Keys(Vec::new())),
-            secret: secret.map(|secret| DecodingKey::from_secret(secret.as_bytes())),
+            secret: secret.and_then(|secret| DecodingKey::from_secret(secret.as_bytes()).ok()),
             validation: Validation { audience, issuer, exp_leeway: LEEWAY, nbf_leeway: LEEWAY },
         })
     }
@@ -151,8 +151,12 @@ mod tests {
         let fields = claims.as_object_mut().unwrap();
         fields.extend(changes.as_object().unwrap().clone());
         fields.retain(|_, value| !value.is_null());
-        jsonwebtoken::encode(&Default::default(), &claims, &EncodingKey::from_secret(secret.as_bytes()))
-            .unwrap()
+        jsonwebtoken::encode(
+            &Default::default(),
+            &claims,
+            &EncodingKey::from_secret(secret.as_bytes()).unwrap(),
+        )
+        .unwrap()
     }
 
     fn verifier(secret: Option<&str>) -> IdTokenVerifier {
@@ -192,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_token_needs_a_signature_by_a_known_key() {
-        let signed = token(&json!({}), "");
+        let signed = token(&json!({}), crate::fuzz::EMPTY_SECRET);
         for verifier in [verifier(Some("s")), verifier(None)] {
             assert_eq!(verifier.verify(&signed, None), Err(IdTokenError::Signature));
             let payload = signed.split('.').nth(1).unwrap();

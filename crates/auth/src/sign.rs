@@ -8,7 +8,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
 use super::jwks::key_set::MIN_RSA_BITS;
-use super::signature::{self, public_key, rsa_bits, rsa_components};
+use super::signature::{self, public_key, raw_bytes, rsa_bits, rsa_components};
 use super::token::Token;
 use super::verifier::MIN_SECRET_LEN;
 
@@ -79,7 +79,7 @@ impl Signer {
             return match text.len() {
                 short if short < MIN_SECRET_LEN => Err(SignError::ShortSecret(short)),
                 _ => {
-                    let key = EncodingKey::from_secret(text.as_bytes());
+                    let key = EncodingKey::from_secret(text.as_bytes()).map_err(|_| SignError::NoKey)?;
                     Ok(signer(key, &[HS256, HS384, HS512], None))
                 }
             };
@@ -153,9 +153,9 @@ impl Signer {
         let public = self.public.as_ref()?;
         let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         Some(match self.algorithm {
-            Algorithm::EdDSA => json!({ "crv": "Ed25519", "kty": "OKP", "x": text(public.as_bytes()) }),
+            Algorithm::EdDSA => json!({ "crv": "Ed25519", "kty": "OKP", "x": text(raw_bytes(public)) }),
             Algorithm::ES256 | Algorithm::ES384 => {
-                let (_uncompressed, point) = public.as_bytes().split_first()?;
+                let (_uncompressed, point) = raw_bytes(public).split_first()?;
                 let (x, y) = point.split_at(point.len() / 2);
                 json!({ "crv": format!("P-{}", x.len() * 8), "kty": "EC", "x": text(x), "y": text(y) })
             }
@@ -271,7 +271,7 @@ mod tests {
         for pem in generated.iter().map(String::as_str).chain([include_str!("testdata/rsa-private.pem")]) {
             let mut set = Signer::from_text(pem).unwrap().key_set().unwrap();
             let key: Jwk = serde_json::from_value(set["keys"][0].take()).unwrap();
-            assert_eq!(key.common.key_id, Some(key.thumbprint(ThumbprintHash::SHA256)));
+            assert_eq!(key.common.key_id, Some(key.thumbprint(ThumbprintHash::SHA256).unwrap()));
         }
     }
 

@@ -13,7 +13,7 @@ use native::{hmac, signature};
 #[cfg(not(aws_lc))]
 use ring as native;
 use rsa::pkcs1::der::Decode as _;
-use rsa::{BigUint, Pkcs1v15Sign, Pss, RsaPublicKey};
+use rsa::{BoxedUint, Pkcs1v15Sign, Pss};
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 
 /// The smallest key of the `RSA_*_2048_8192_*` algorithms.
@@ -21,9 +21,9 @@ const MIN_NATIVE_RSA_BITS: usize = 2048;
 
 /// Whether `key` made the signature `tag` of `message`. A key of another algorithm's family verifies nothing.
 pub(crate) fn verify(algorithm: Algorithm, key: &DecodingKey, message: &[u8], tag: &[u8]) -> bool {
-    let mac = |hash| hmac::verify(&hmac::Key::new(hash, key.as_bytes()), message, tag).is_ok();
+    let mac = |hash| hmac::verify(&hmac::Key::new(hash, raw_bytes(key)), message, tag).is_ok();
     let curve = |scheme: &'static dyn signature::VerificationAlgorithm| {
-        UnparsedPublicKey::new(scheme, key.as_bytes()).verify(message, tag).is_ok()
+        UnparsedPublicKey::new(scheme, raw_bytes(key)).verify(message, tag).is_ok()
     };
     let rsa = |scheme: &'static RsaParameters| match rsa_components(key) {
         Some((n, e)) if rsa_bits(key) < MIN_NATIVE_RSA_BITS => {
@@ -46,6 +46,7 @@ pub(crate) fn verify(algorithm: Algorithm, key: &DecodingKey, message: &[u8], ta
         PS256 => rsa(&signature::RSA_PSS_2048_8192_SHA256),
         PS384 => rsa(&signature::RSA_PSS_2048_8192_SHA384),
         PS512 => rsa(&signature::RSA_PSS_2048_8192_SHA512),
+        _ => false,
     }
 }
 
@@ -56,21 +57,27 @@ fn verify_weak_rsa(
     message: &[u8],
     tag: &[u8],
 ) -> rsa::Result<()> {
-    let key = RsaPublicKey::new(BigUint::from_bytes_be(n), BigUint::from_bytes_be(e))?;
+    let key = rsa::PublicKey::new(BoxedUint::from_be_slice_vartime(n), BoxedUint::from_be_slice_vartime(e))?;
     match algorithm {
         RS256 => key.verify(Pkcs1v15Sign::new::<Sha256>(), &Sha256::digest(message), tag),
         RS384 => key.verify(Pkcs1v15Sign::new::<Sha384>(), &Sha384::digest(message), tag),
         RS512 => key.verify(Pkcs1v15Sign::new::<Sha512>(), &Sha512::digest(message), tag),
-        PS256 => key.verify(Pss::new::<Sha256>(), &Sha256::digest(message), tag),
-        PS384 => key.verify(Pss::new::<Sha384>(), &Sha384::digest(message), tag),
-        PS512 => key.verify(Pss::new::<Sha512>(), &Sha512::digest(message), tag),
+        PS256 => key.verify(Pss::<Sha256>::new(), &Sha256::digest(message), tag),
+        PS384 => key.verify(Pss::<Sha384>::new(), &Sha384::digest(message), tag),
+        PS512 => key.verify(Pss::<Sha512>::new(), &Sha512::digest(message), tag),
         _ => Err(rsa::Error::Verification),
     }
 }
 
 /// Whether this is an elliptic curve key in compressed form (SEC 1, section 2.3.3), and the library cannot read that.
 pub(crate) fn is_unreadable_point(key: &DecodingKey) -> bool {
-    !cfg!(aws_lc) && matches!(key.as_bytes(), [2 | 3, ..])
+    !cfg!(aws_lc) && matches!(raw_bytes(key), [2 | 3, ..])
+}
+
+/// Returns the bytes of a secret, a curve point or a DER-encoded key. An RSA key from a JWK has only
+/// [components](rsa_components), so its bytes are empty.
+pub(crate) fn raw_bytes(key: &DecodingKey) -> &[u8] {
+    key.try_get_as_bytes().unwrap_or_default()
 }
 
 /// The modulus and the exponent of an RSA key, without the leading zeros that some issuers publish.
@@ -81,7 +88,7 @@ pub(crate) fn rsa_components(key: &DecodingKey) -> Option<(&[u8], &[u8])> {
     match key.kind() {
         DecodingKeyKind::RsaModulusExponent { n, e } => Some((trimmed(n), trimmed(e))),
         DecodingKeyKind::SecretOrDer(der) => {
-            let key = rsa::pkcs1::RsaPublicKey::from_der(der).ok()?;
+            let key = rsa::pkcs1::RsaPublicKeyRef::from_der(der).ok()?;
             Some((key.modulus.as_bytes(), key.public_exponent.as_bytes()))
         }
     }
@@ -95,10 +102,10 @@ pub(crate) fn rsa_bits(key: &DecodingKey) -> usize {
 
 /// Signs `message`. Returns `None` if the key does not fit the algorithm.
 pub(crate) fn sign(algorithm: Algorithm, key: &EncodingKey, message: &[u8]) -> Option<Vec<u8>> {
-    let mac = |hash| Some(hmac::sign(&hmac::Key::new(hash, key.inner()), message).as_ref().to_vec());
+    let mac = |hash| Some(hmac::sign(&hmac::Key::new(hash, key.as_bytes()), message).as_ref().to_vec());
     let rsa = |padding: &'static dyn signature::RsaEncoding| {
         let mut tag = vec![0; rsa_bits(&public_key(algorithm, key)?).div_ceil(8)];
-        RsaKeyPair::from_der(key.inner())
+        RsaKeyPair::from_der(key.as_bytes())
             .ok()?
             .sign(padding, &SystemRandom::new(), message, &mut tag)
             .ok()?;
@@ -115,20 +122,20 @@ pub(crate) fn sign(algorithm: Algorithm, key: &EncodingKey, message: &[u8]) -> O
         RS256 => rsa(&signature::RSA_PKCS1_SHA256),
         RS384 => rsa(&signature::RSA_PKCS1_SHA384),
         RS512 => rsa(&signature::RSA_PKCS1_SHA512),
-        PS256 | PS384 | PS512 => None,
+        _ => None,
     }
 }
 
 /// The public half of a private key, if it fits the algorithm.
 pub(crate) fn public_key(algorithm: Algorithm, key: &EncodingKey) -> Option<DecodingKey> {
     match algorithm {
-        HS256 | HS384 | HS512 => None,
         ES256 | ES384 => Some(DecodingKey::from_ec_der(ecdsa_pair(algorithm, key)?.public_key().as_ref())),
         EdDSA => Some(DecodingKey::from_ed_der(ed25519_pair(key)?.public_key().as_ref())),
         RS256 | RS384 | RS512 | PS256 | PS384 | PS512 => {
-            let key = rsa::pkcs1::RsaPrivateKey::from_der(key.inner()).ok()?;
+            let key = rsa::pkcs1::RsaPrivateKeyRef::from_der(key.as_bytes()).ok()?;
             Some(DecodingKey::from_rsa_raw_components(key.modulus.as_bytes(), key.public_exponent.as_bytes()))
         }
+        _ => None,
     }
 }
 
@@ -139,7 +146,7 @@ fn ecdsa_pair(algorithm: Algorithm, key: &EncodingKey) -> Option<EcdsaKeyPair> {
     };
     EcdsaKeyPair::from_pkcs8(
         scheme,
-        key.inner(),
+        key.as_bytes(),
         #[cfg(not(aws_lc))]
         &SystemRandom::new(),
     )
@@ -148,7 +155,7 @@ fn ecdsa_pair(algorithm: Algorithm, key: &EncodingKey) -> Option<EcdsaKeyPair> {
 
 /// "Unchecked", because OpenSSL leaves the public key out of the file.
 fn ed25519_pair(key: &EncodingKey) -> Option<Ed25519KeyPair> {
-    Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.inner()).ok()
+    Ed25519KeyPair::from_pkcs8_maybe_unchecked(key.as_bytes()).ok()
 }
 
 #[cfg(test)]
@@ -184,7 +191,7 @@ mod tests {
     #[test]
     fn a_public_key_is_no_secret() {
         let public = DecodingKey::from_ec_pem(include_bytes!("testdata/ec-public.pem")).unwrap();
-        let forged = sign(HS256, &EncodingKey::from_secret(public.as_bytes()), b"message").unwrap();
+        let forged = sign(HS256, &EncodingKey::from_secret(raw_bytes(&public)).unwrap(), b"message").unwrap();
         assert!(!verify(HS256, &public, b"message", &forged));
     }
 }

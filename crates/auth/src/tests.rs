@@ -22,7 +22,7 @@ fn hmac() -> AuthConfig {
 }
 
 fn token(algorithm: Algorithm, secret: &str, claims: Value) -> String {
-    let key = EncodingKey::from_secret(secret.as_bytes());
+    let key = EncodingKey::from_secret(secret.as_bytes()).unwrap();
     jsonwebtoken::encode(&Header::new(algorithm), &claims, &key).unwrap()
 }
 
@@ -326,7 +326,7 @@ async fn weak_keys_need_an_explicit_opt_in() {
     }
     let verifier = verifier(AuthConfig { allow_weak_keys: true, ..secret });
     assert!(verifier.verify(&token(Algorithm::HS256, "short", json!({}))).await.is_ok());
-    for wrong in ["other", ""] {
+    for wrong in ["other", crate::fuzz::EMPTY_SECRET] {
         let forged = verifier.verify(&token(Algorithm::HS256, wrong, json!({}))).await;
         assert_eq!(forged.unwrap_err(), Denied::Invalid);
     }

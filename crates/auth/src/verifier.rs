@@ -156,7 +156,8 @@ impl Keys {
             );
             return Err(KeyError::new("hmac_secret_key", message));
         }
-        let hmac = (!secret.is_empty()).then(|| Arc::new(DecodingKey::from_secret(secret.as_bytes())));
+        // Only an empty secret is refused, and it means that none is configured.
+        let hmac = DecodingKey::from_secret(secret.as_bytes()).ok().map(Arc::new);
         let rsa = rsa_key(config)?;
         let ecdsa = ecdsa_key(config)?;
 

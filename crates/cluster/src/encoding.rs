@@ -4,6 +4,8 @@
 //! bytes per listing follow those. If one is for UDP, a further byte per listing marks which. Earlier releases ignore
 //! trailing bytes, and so read UDP as TCP.
 
+use std::convert::Infallible;
+
 use piko_wire::{Protocol, RouteId};
 
 use crate::message::{Identity, MAX_CHANGES, MAX_LINKS, Message};
@@ -20,8 +22,8 @@ const MAX_ADDR: usize = 260;
 
 /// Encodes a message.
 pub fn encode(message: &Message) -> Vec<u8> {
-    let bytes = postcard::to_extend(message, vec![FORMAT]);
-    let mut bytes = bytes.expect("these types always serialize");
+    let mut bytes = vec![FORMAT];
+    postcard::to_extend(message, &mut bytes).expect("these types always serialize");
     let changes = message.changes();
     let has_udp = changes.iter().any(|change| change.route.is_udp());
     let has_duplicates = has_udp || changes.iter().any(|change| change.listed.duplicates > 0);
@@ -113,7 +115,7 @@ pub enum IdentityError {
     TooLong(usize),
     /// Serialization failed.
     #[error(transparent)]
-    Serialize(#[from] postcard::Error),
+    Serialize(#[from] postcard::SerializerError<Infallible, Infallible>),
 }
 
 /// Encodes an identity as memberlist metadata.
@@ -121,7 +123,8 @@ pub enum IdentityError {
 /// # Errors
 /// If it is too long.
 pub fn encode_identity(identity: &Identity) -> Result<Vec<u8>, IdentityError> {
-    let bytes = postcard::to_extend(identity, vec![FORMAT])?;
+    let mut bytes = vec![FORMAT];
+    postcard::to_extend(identity, &mut bytes)?;
     if bytes.len() > MAX_IDENTITY { Err(IdentityError::TooLong(bytes.len())) } else { Ok(bytes) }
 }
 

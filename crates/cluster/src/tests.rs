@@ -11,7 +11,7 @@ use std::time::Duration;
 use piko_wire::{EndpointKey, NodeId, RouteId};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::encoding;
 use crate::message::{Change, Identity, Link, Listing, Message};
@@ -627,7 +627,9 @@ fn message_with_invalid_endpoint_is_rejected() {
     let snapshot = |name: &str| {
         let endpoints = vec![(name.to_owned(), (1_u32, 0_u32, [7_u32; 8]))];
         // Encoded by hand: `Snapshot` is the fourth variant.
-        postcard::to_extend(&(3_u8, "owner", 1_u64, 1_u64, endpoints), vec![3]).unwrap()
+        let mut bytes = vec![3];
+        postcard::to_extend(&(3_u8, "owner", 1_u64, 1_u64, endpoints), &mut bytes).unwrap();
+        bytes
     };
     assert!(matches!(encoding::decode(&snapshot("acme/shop")), Some(Message::Snapshot { .. })));
     for name in ["", "a b", "a/b/c", "udp:a"] {

@@ -18,7 +18,7 @@ use piko_tunnel::stream::receive::{ReceiveError, Receiver};
 use piko_tunnel::stream::send::Sender;
 use piko_tunnel::{SessionError, Settings, TunnelConfig};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};

@@ -151,8 +151,9 @@ impl Sealer {
     }
 }
 
-fn encode(head: Head, into: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(&head, into).expect("this type always serializes")
+fn encode(head: Head, mut into: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(&head, &mut into).expect("this type always serializes");
+    into
 }
 
 impl Senders {

@@ -280,7 +280,7 @@ pub(crate) fn within_ejection_limit(all: u64, ejected: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use piko_cluster::Load;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::affinity::{Key, RingMember, Rings};
 use super::target::Target;

@@ -10,13 +10,13 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use piko_auth::sign;
-use rand::TryRngCore as _;
-use rand::rngs::OsRng;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 
 /// Generates 32 random bytes in base64, like `openssl rand -base64 32`.
 pub(crate) fn random() -> anyhow::Result<String> {
     let mut bytes = [0; 32];
-    OsRng.try_fill_bytes(&mut bytes).context("the system's random number generator failed")?;
+    SysRng.try_fill_bytes(&mut bytes).context("the system's random number generator failed")?;
     Ok(STANDARD.encode(bytes))
 }
 

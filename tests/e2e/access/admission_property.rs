@@ -6,7 +6,7 @@ use piko_test_support::go_agent::upgrade;
 use piko_test_support::program::Node;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::policies::cluster::{PolicyCluster, outcome, received};

@@ -4,7 +4,7 @@ use piko_agent::config::{AgentConfig, ListenerConfig, Protocol};
 use piko_agent::discovery::{Closed, Discovered, Listing, Syntax, dry_run};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 const HOSTS: [&str; 8] =
     ["a.test", "A.test.", "b.test", "*.test", "x.a.test", "*.a.test", "y.x.a.test", "c.file"];
@@ -25,7 +25,7 @@ fn random_keys(rng: &mut StdRng) -> Keys {
         keys.extend([("protocol", "tcp".into()), ("remote_port", rng.random_range(1..4).to_string())]);
     } else {
         let count = rng.random_range(1..3);
-        keys.push(("hosts", HOSTS.choose_multiple(rng, count).copied().collect::<Vec<_>>().join(",")));
+        keys.push(("hosts", HOSTS.sample(rng, count).copied().collect::<Vec<_>>().join(",")));
     }
     keys
 }

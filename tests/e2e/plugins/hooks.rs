@@ -250,7 +250,7 @@ async fn signed_url_accepts_links_until_they_expire() {
 /// Signs a URL independently of the plugin's implementation.
 fn sign(target: &str) -> String {
     use jsonwebtoken::{Algorithm, EncodingKey};
-    let key = EncodingKey::from_secret(b"a-secret-of-the-tests-of-32-bytes");
+    let key = EncodingKey::from_secret(b"a-secret-of-the-tests-of-32-bytes").unwrap();
     // A JWT signature is base64url of the same HMAC.
     let signature = jsonwebtoken::crypto::sign(target.as_bytes(), &key, Algorithm::HS256).unwrap();
     format!("{target}&signature={}", hex(&signature))

@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 use piko_test_support::client::{self, HttpResponse};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use crate::policies::cluster::{PolicyCluster, outcome, received};

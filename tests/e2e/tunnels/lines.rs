@@ -144,7 +144,7 @@ async fn transfers_beside_a_session_arrive_whole_over_bulk_lanes() {
         send(nodes[1].proxy, "POST", "/upload", &APP, body.clone().into())
     );
     assert!(download.unwrap().body == body);
-    assert!(upload.unwrap().text().contains(&format!("{:x}", Sha256::digest(&body))));
+    assert!(upload.unwrap().text().contains(&hex::encode(Sha256::digest(&body))));
     assert!(nodes[0].metric("piko_upstream_lanes").await >= 1.0);
     assert!(echoes(&mut session).await);
 }

@@ -115,7 +115,7 @@ async fn streams_outlive_cuts(flags: &[&str]) {
         cuts
     );
     assert!(download.unwrap().body == body);
-    assert!(upload.unwrap().text().contains(&format!("{:x}", Sha256::digest(&body))));
+    assert!(upload.unwrap().text().contains(&hex::encode(Sha256::digest(&body))));
     assert_eq!(site.service.served(), served + 2, "no request ran twice");
     // The relayed tunnel only finishes its streams.
     drop(session);

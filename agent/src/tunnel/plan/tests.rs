@@ -1,7 +1,7 @@
 //! The plan on a simulated clock. `tests/tunnels` runs it with real nodes.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::schedule::SEARCH_BACKOFF;
 use super::*;

@@ -7,7 +7,7 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, K
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind};
 use sha2::{Digest as _, Sha256};
 
-use crate::signature::{rsa_bits, rsa_components};
+use crate::signature::{raw_bytes, rsa_bits, rsa_components};
 
 /// Minimum RSA key size in bits (RFC 7518, sections 3.3 and 3.5).
 pub(crate) const MIN_RSA_BITS: usize = 2048;
@@ -132,7 +132,8 @@ impl JwksKey {
                 vec![EdDSA]
             }
             // Reject published secrets: anyone who can read the set could forge tokens.
-            AlgorithmParameters::OctetKey(_) | AlgorithmParameters::OctetKeyPair(_) => return None,
+            AlgorithmParameters::OctetKey(_) => return None,
+            _ => return None,
         };
         if let Some(only) = jwk.common.key_algorithm {
             algorithms.retain(|algorithm| same_algorithm(only, *algorithm));
@@ -157,9 +158,9 @@ fn same_algorithm(key: KeyAlgorithm, token: Algorithm) -> bool {
 /// Identifies a key, whether it came from PEM or from a JWK.
 pub(crate) fn key_hash(key: &DecodingKey) -> u64 {
     if key.family() == AlgorithmFamily::Ec {
-        return hash(&compressed(key.as_bytes()));
+        return hash(&compressed(raw_bytes(key)));
     }
-    hash(rsa_components(key).map_or_else(|| key.as_bytes(), |(modulus, _)| modulus))
+    hash(rsa_components(key).map_or_else(|| raw_bytes(key), |(modulus, _)| modulus))
 }
 
 /// The first eight bytes of SHA-256. Nodes store the hashes of keys, so this must not change.

@@ -150,7 +150,7 @@ async fn kid_selects_key_and_key_restricts_algorithms() {
     assert_eq!(published.verify(&rsa("rsa", Algorithm::RS256)).await, Err(Denied::Invalid));
     assert_eq!(published.verify(&rsa("ec", Algorithm::RS256)).await, Err(Denied::Invalid));
     // A public key as an HMAC secret.
-    let public = EncodingKey::from_secret(include_bytes!("../testdata/ec-public.pem"));
+    let public = EncodingKey::from_secret(include_bytes!("../testdata/ec-public.pem")).unwrap();
     assert_eq!(published.verify(&signed("ec", Algorithm::HS256, &public)).await, Err(Denied::Invalid));
     let nameless = jsonwebtoken::encode(
         &Header::new(Algorithm::ES256),

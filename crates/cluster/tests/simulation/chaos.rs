@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use piko_cluster::Listing;
 use piko_wire::RouteId;
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::world::{MAX_NODES, World};
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use piko_cluster::{Hop, NodeView, RemoteNode, Status};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use crate::chaos::{ENDPOINTS, endpoint};
 use crate::world::{Matrix, Process, World};

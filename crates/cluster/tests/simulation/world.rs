@@ -13,7 +13,7 @@ use piko_cluster::{
     Replicator,
 };
 use piko_wire::{NodeId, RouteId};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 /// Maximum cluster size.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::RngCore as _;
+use rand::Rng as _;
 use tracing::{Level, debug, enabled, error, info, warn};
 
 use crate::call::store::State;

@@ -178,7 +178,7 @@ impl Drop for Permit {
 mod tests {
     use futures_util::FutureExt as _;
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! The `traceparent` header of W3C Trace Context (<https://www.w3.org/TR/trace-context/>, section 3).
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 /// The header that propagates the caller's span.
 pub const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");

@@ -155,7 +155,7 @@ impl Pair {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{RngCore as _, SeedableRng as _};
+    use rand::{Rng as _, SeedableRng as _};
 
     #[test]
     fn no_byte_is_lost_repeated_or_reordered() {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::*;
 use crate::route::target::TargetId;

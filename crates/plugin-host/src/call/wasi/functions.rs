@@ -1,6 +1,6 @@
 //! Host implementations of WASI functions.
 
-use rand::RngCore as _;
+use rand::Rng as _;
 use wasmtime::component::{ComponentType, LinkerInstance, Lower, Resource};
 use wasmtime::{StoreContextMut, format_err};
 

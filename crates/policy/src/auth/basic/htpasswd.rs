@@ -26,7 +26,7 @@ pub(super) enum Hash {
 impl Hash {
     fn parse(text: &str) -> Result<Hash, String> {
         match text.strip_prefix('$').and_then(|rest| rest.split_once('$')) {
-            Some(("2a" | "2b" | "2y", rest)) => check_bcrypt(rest).map(|()| Hash::Bcrypt(text.into())),
+            Some((version @ ("2a" | "2b" | "2y"), rest)) => parse_bcrypt(version, rest),
             Some(("argon2id" | "argon2i" | "argon2d", _)) => {
                 check_argon2(text).map(|()| Hash::Argon2(text.into()))
             }
@@ -45,26 +45,29 @@ impl Hash {
     }
 }
 
-/// Checks the part after the version: `COST$SALTDIGEST`.
-fn check_bcrypt(text: &str) -> Result<(), String> {
-    match bcrypt_cost(text) {
-        Some(cost) if BCRYPT_COSTS.contains(&cost) => Ok(()),
-        Some(cost) => {
-            Err(format!("bcrypt cost {cost} is not from {} to {}", BCRYPT_COSTS.start(), BCRYPT_COSTS.end()))
-        }
-        None => Err("the bcrypt hash is malformed".into()),
+/// Parses the part after the version: `COST$SALTDIGEST`.
+fn parse_bcrypt(version: &str, text: &str) -> Result<Hash, String> {
+    let (cost, salt_and_digest) = split_bcrypt(text).ok_or("the bcrypt hash is malformed")?;
+    if !BCRYPT_COSTS.contains(&cost) {
+        return Err(format!(
+            "bcrypt cost {cost} is not from {} to {}",
+            BCRYPT_COSTS.start(),
+            BCRYPT_COSTS.end()
+        ));
     }
+    // The bcrypt crate verifies only a cost of exactly two digits.
+    Ok(Hash::Bcrypt(format!("${version}${cost:02}${salt_and_digest}")))
 }
 
-/// Returns the cost in `COST$SALTDIGEST`, or `None` if any part is malformed.
-fn bcrypt_cost(text: &str) -> Option<u32> {
+/// Splits `COST$SALTDIGEST` at the `$`. Returns `None` if any part is malformed.
+fn split_bcrypt(text: &str) -> Option<(u32, &str)> {
     let (cost, rest) = text.split_once('$')?;
     let (salt, digest) = rest.split_at_checked(BCRYPT_SALT_LEN)?;
     let decoded_len = |part: &str| bcrypt::BASE_64.decode(part).ok().map(|bytes| bytes.len());
     if decoded_len(salt) != Some(16) || decoded_len(digest) != Some(23) {
         return None;
     }
-    cost.parse().ok()
+    Some((cost.parse().ok()?, rest))
 }
 
 fn check_argon2(text: &str) -> Result<(), String> {
@@ -80,9 +83,9 @@ fn check_argon2(text: &str) -> Result<(), String> {
 /// Returns the parameters of an Argon2 hash, or `None` if any part of the hash is malformed.
 fn argon2_params(text: &str) -> Option<Params> {
     let hash = PasswordHash::new(text).ok()?;
-    Algorithm::try_from(hash.algorithm).ok()?;
+    Algorithm::try_from(hash.algorithm.as_str()).ok()?;
     hash.version.map(Version::try_from).transpose().ok()?;
-    let salt_len = hash.salt?.decode_b64(&mut [0; 64]).ok()?.len();
+    let salt_len = hash.salt?.len();
     if hash.hash.is_none() || salt_len < argon2::MIN_SALT_LEN {
         return None;
     }
@@ -129,6 +132,13 @@ mod tests {
         for user in ["a", "b"] {
             assert!(users[user].verify(b"password") && !users[user].verify(b"Password"), "{user}");
         }
+    }
+
+    #[test]
+    fn a_bcrypt_cost_may_have_one_digit() {
+        let hash = bcrypt::hash("password", 4).unwrap().replacen("$04$", "$4$", 1);
+        let users = parse(&format!("a:{hash}")).unwrap();
+        assert!(users["a"].verify(b"password") && !users["a"].verify(b"Password"));
     }
 
     #[test]

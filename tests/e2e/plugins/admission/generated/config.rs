@@ -1,6 +1,6 @@
 //! Random policies and lists of plugins.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
@@ -157,7 +157,7 @@ impl Plugin {
             0..=2 => vec!["*"],
             3..=5 => vec![home[0]],
             6..=8 => vec![*home.choose(rng).unwrap()],
-            _ => home.choose_multiple(rng, 2).copied().collect(),
+            _ => home.sample(rng, 2).copied().collect(),
         };
         Plugin { patterns, is_api_key: false }
     }

@@ -1,6 +1,6 @@
 //! The headers that clients send, and the edits that policies and plugins make to them.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 

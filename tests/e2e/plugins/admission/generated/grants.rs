@@ -1,6 +1,6 @@
 //! Pairs of runs for what a plugin may do beyond its edits: read the token, choose an agent, and be one of several methods.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 

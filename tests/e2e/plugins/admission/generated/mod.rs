@@ -25,7 +25,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use cluster::Cluster;
 use config::Config;

@@ -1,6 +1,6 @@
 //! Arrangements for the rules that need more coincidences than a random search finds. The rest stays random.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
@@ -20,7 +20,7 @@ struct Stage<'a> {
 }
 
 pub(super) fn arrange(rng: &mut StdRng, target: Rule, config: &mut Config, request: &mut Request) {
-    let others = Vec::from_iter(config.home[1..].choose_multiple(rng, 2).copied());
+    let others = Vec::from_iter(config.home[1..].sample(rng, 2).copied());
     let mut stage = Stage { first: config.home[0], second: others[0], third: others[1], config, request };
     match target {
         Rule::EarlierGrantPassedOn => stage.route_from_an_open_site(rng),

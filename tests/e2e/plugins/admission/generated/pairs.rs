@@ -1,6 +1,6 @@
 //! Pairs of runs that differ in one respect. They need no prediction, so a mistake in the model cannot hide a fault.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::config::{Guard, tenant_of};

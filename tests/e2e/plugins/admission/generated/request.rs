@@ -1,6 +1,6 @@
 //! Random requests, which also decide how the services and auth services respond.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;

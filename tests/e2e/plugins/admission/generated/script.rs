@@ -1,6 +1,6 @@
 //! What each plugin does with one request. The actor reads it from the request's headers.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 

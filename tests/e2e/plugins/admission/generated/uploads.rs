@@ -5,7 +5,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use piko_test_support::DEADLINE;
 use piko_test_support::client::HttpResponse;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::sync::mpsc;
