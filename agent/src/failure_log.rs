@@ -4,9 +4,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use piko_net::LogThrottle;
 use piko_wire::EndpointId;
 use piko_wire::failure::Row;
-use tokio::time::Instant;
 use tracing::warn;
 
 /// Minimum interval between log lines for the same failure of a service.
@@ -14,13 +14,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Logs each kind of service failure, by its hint, immediately, then at most once per [`LOG_INTERVAL`].
 #[derive(Default)]
-pub(crate) struct FailureLog(Mutex<HashMap<&'static str, LastLogged>>);
-
-struct LastLogged {
-    at: Instant,
-    /// Occurrences since that log line.
-    suppressed: u64,
-}
+pub(crate) struct FailureLog(Mutex<HashMap<&'static str, LogThrottle>>);
 
 impl FailureLog {
     /// `addr` is the service address as configured.
@@ -29,7 +23,7 @@ impl FailureLog {
             // Client errors appear only in the access log.
             return;
         }
-        if let Some(times) = self.should_log(row, Instant::now()) {
+        if let Some(times) = self.count(row) {
             warn!(
                 %endpoint, service = %addr, code = row.code, times,
                 "{}: {}", row.message, row.hint
@@ -38,37 +32,34 @@ impl FailureLog {
     }
 
     /// Counts an occurrence. If a log line is due, returns the number of occurrences since the last one.
-    fn should_log(&self, row: Row, now: Instant) -> Option<u64> {
-        let mut all = self.0.lock();
-        let Some(last) = all.get_mut(row.hint) else {
-            all.insert(row.hint, LastLogged { at: now, suppressed: 0 });
-            return Some(1);
-        };
-        last.suppressed += 1;
-        if now < last.at + LOG_INTERVAL {
-            return None;
-        }
-        last.at = now;
-        Some(std::mem::take(&mut last.suppressed))
+    fn count(&self, row: Row) -> Option<u64> {
+        let mut throttles = self.0.lock();
+        let throttle = throttles.entry(row.hint).or_insert_with(|| LogThrottle::new(LOG_INTERVAL));
+        throttle.count()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use piko_wire::failure::AgentFailure;
+    use tokio::time::{Instant, sleep_until};
 
     use super::*;
 
-    #[test]
-    fn failure_is_logged_once_a_minute_with_a_count() {
+    #[tokio::test(start_paused = true)]
+    async fn failure_is_logged_once_a_minute_with_a_count() {
         let failure_log = FailureLog::default();
         let start = Instant::now();
-        let at = |seconds| start + Duration::from_secs(seconds);
-        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(0)), Some(1));
-        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(1)), None);
-        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(59)), None);
-        assert_eq!(failure_log.should_log(AgentFailure::Dns.row(), at(59)), Some(1));
-        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(60)), Some(3));
-        assert_eq!(failure_log.should_log(AgentFailure::Refused.row(), at(61)), None);
+        for (seconds, failure, expected) in [
+            (0, AgentFailure::Refused, Some(1)),
+            (1, AgentFailure::Refused, None),
+            (59, AgentFailure::Refused, None),
+            (59, AgentFailure::Dns, Some(1)),
+            (60, AgentFailure::Refused, Some(3)),
+            (61, AgentFailure::Refused, None),
+        ] {
+            sleep_until(start + Duration::from_secs(seconds)).await;
+            assert_eq!(failure_log.count(failure.row()), expected, "after {seconds} s");
+        }
     }
 }

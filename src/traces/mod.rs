@@ -13,6 +13,7 @@ use opentelemetry::KeyValue;
 use opentelemetry_otlp::SpanExporter;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::SpanExporter as _;
+use piko_net::LogThrottle;
 use piko_telemetry::traces::{Span, Traces, TracesConfig};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep, timeout};
@@ -112,7 +113,7 @@ async fn send(
     stop: CancellationToken,
 ) {
     let mut unsent = 0;
-    let mut last_warning = None::<Instant>;
+    let warnings = LogThrottle::new(WARN_INTERVAL);
     loop {
         let batch = next_batch(&mut spans, &stop).await;
         if batch.is_empty() {
@@ -128,11 +129,10 @@ async fn send(
             (Err(_), _) => (size, Some("timed out".to_owned())),
         };
         unsent += traces.take_lost() + dropped;
-        if unsent > 0 && last_warning.is_none_or(|last_warning| last_warning.elapsed() >= WARN_INTERVAL) {
+        if unsent > 0 && warnings.should_log() {
             let error = failed.unwrap_or_else(|| "export queue is full".to_owned());
             warn!(%endpoint, spans = unsent, %error, "traces: dropped spans; check that the collector is reachable and not overloaded");
             unsent = 0;
-            last_warning = Some(Instant::now());
         }
     }
 }

@@ -4,8 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::time::Instant;
 use tracing::warn;
+
+use crate::log_throttle::LogThrottle;
 
 /// Minimum time between log lines for one reason. Each line has the count since the previous one.
 const LOG_EVERY: Duration = Duration::from_secs(60);
@@ -95,20 +96,15 @@ impl Reason {
 /// The connection counters of one port.
 pub struct Counts {
     port: &'static str,
-    started: Instant,
     accepted: AtomicU64,
     left: AtomicU64,
     reasons: [Row; Reason::ALL.len()],
-    malformed: Row,
+    malformed: LogThrottle,
 }
 
-#[derive(Default)]
 struct Row {
     count: AtomicU64,
-    /// The count at the last log line.
-    logged: AtomicU64,
-    /// Time of that line, in milliseconds since [`Counts::started`] plus 1, or 0 if there was none.
-    logged_at: AtomicU64,
+    log: LogThrottle,
 }
 
 impl Counts {
@@ -116,11 +112,13 @@ impl Counts {
     pub fn new(port: &'static str) -> Counts {
         Counts {
             port,
-            started: Instant::now(),
             accepted: AtomicU64::new(0),
             left: AtomicU64::new(0),
-            reasons: std::array::from_fn(|_| Row::default()),
-            malformed: Row::default(),
+            reasons: std::array::from_fn(|_| Row {
+                count: AtomicU64::new(0),
+                log: LogThrottle::new(LOG_EVERY),
+            }),
+            malformed: LogThrottle::new(LOG_EVERY),
         }
     }
 
@@ -169,7 +167,7 @@ impl Counts {
 
     /// Logs that an HTTP/2 stream was reset as malformed, at most once a minute.
     pub(crate) fn record_malformed(&self, client: std::net::SocketAddr) {
-        if let Some(count) = self.due(&self.malformed, self.malformed.count.fetch_add(1, Relaxed) + 1) {
+        if let Some(count) = self.malformed.count() {
             let hint = "a common cause is a URL whose quotes or angle brackets are not percent-encoded";
             warn!(port = self.port, count, last = %client, hint, "malformed HTTP/2 requests refused");
         }
@@ -178,18 +176,8 @@ impl Counts {
     /// Counts an event. If a log line is due, returns the number of events to report.
     fn count(&self, reason: Reason) -> Option<u64> {
         let row = self.row(reason);
-        let count = row.count.fetch_add(1, Relaxed) + 1;
-        if reason.is_ordinary() { None } else { self.due(row, count) }
-    }
-
-    fn due(&self, row: &Row, count: u64) -> Option<u64> {
-        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX).saturating_add(1);
-        let last = row.logged_at.load(Relaxed);
-        let due = last == 0 || now.saturating_sub(last) >= LOG_EVERY.as_millis() as u64;
-        // If two threads race, only the winner logs.
-        (due && row.logged_at.compare_exchange(last, now, Relaxed, Relaxed).is_ok())
-            // A later line may already have reported a higher count.
-            .then(|| count - row.logged.swap(count, Relaxed).min(count))
+        row.count.fetch_add(1, Relaxed);
+        if reason.is_ordinary() { None } else { row.log.count() }
     }
 
     fn row(&self, reason: Reason) -> &Row {

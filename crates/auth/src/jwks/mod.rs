@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use piko_net::LogThrottle;
 use piko_units::Backoff;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Notify, watch};
@@ -151,11 +152,10 @@ impl Jwks {
     pub async fn keep(self: Arc<Self>, stop: CancellationToken, on_removal: impl Fn()) {
         let min_interval = MIN_FETCH_INTERVAL.min(self.ttl);
         let mut failed = 0;
-        let mut warned: Option<Instant> = None;
+        let mut warnings = LogThrottle::new(WARN_INTERVAL);
         loop {
             self.state.send_replace(FetchState::Running);
             let Some(fetched) = stop.run_until_cancelled(self.fetch()).await else { return };
-            let at = Instant::now();
             let state = match fetched {
                 Ok(fetched) => {
                     let keys = fetched.keys.len();
@@ -165,12 +165,13 @@ impl Jwks {
                     let name = &self.name;
                     info!(source = name, keys, "fetched the key set of auth.jwks");
                     failed = 0;
-                    warned = None;
+                    // The first failure of the next outage is logged at once.
+                    warnings = LogThrottle::new(WARN_INTERVAL);
                     FetchState::Done
                 }
                 Err(error) => {
                     failed += 1;
-                    if warned.is_none_or(|last| last.elapsed() >= WARN_INTERVAL) {
+                    if warnings.should_log() {
                         let name = &self.name;
                         let message = match self.known() {
                             Ok(_) => "failed to fetch the key set of auth.jwks; using cached keys",
@@ -179,7 +180,6 @@ impl Jwks {
                             }
                         };
                         warn!(source = name, error = error.to_string(), failed, "{message}");
-                        warned = Some(at);
                     }
                     FetchState::Failed { times: failed }
                 }
