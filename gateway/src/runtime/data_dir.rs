@@ -4,10 +4,11 @@
 //! leaves the previous contents. A file that this version cannot read is never replaced. All functions block.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
+use piko_units::file::{self, Access};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
@@ -172,20 +173,16 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
     /// Replaces the file durably with `data` alone, without the format number. This is for files that the node does not
     /// read back.
     pub(crate) fn overwrite_bare(&self, data: &impl Serialize) -> Result<(), DataDirError> {
-        let temporary = self.path.with_extension("tmp");
-        self.replace(&temporary, data).map_err(|error| {
-            // Frees the space of a partial write. The file may not exist.
-            let _ = fs::remove_file(&temporary);
-            DataDirError::Io { action: "write", path: self.path.clone(), error }
+        self.replace(data).map_err(|error| DataDirError::Io {
+            action: "write",
+            path: self.path.clone(),
+            error,
         })
     }
 
-    fn replace(&self, temporary: &Path, data: &impl Serialize) -> io::Result<()> {
-        let mut file = create_private(temporary)?;
-        file.write_all(&serde_json::to_vec(data)?)?;
-        file.sync_all()?;
-        drop(file);
-        fs::rename(temporary, &self.path)?;
+    fn replace(&self, data: &impl Serialize) -> io::Result<()> {
+        let temporary = self.path.with_extension("tmp");
+        file::replace(&self.path, &temporary, &serde_json::to_vec(data)?, Access::Private)?;
         // The rename is durable only once the directory is synced, which Windows does not support.
         match self.path.parent() {
             Some(directory) if cfg!(unix) => File::open(directory)?.sync_all(),

@@ -93,8 +93,8 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
         )
     })?;
     let temporary = target.with_added_extension(format!("new-{}", std::process::id()));
-    new_files.write(temporary.clone(), &new_text)?;
-    std::fs::rename(temporary, &target).with_context(|| format!("write {}", path.display()))?;
+    file::replace(&target, &temporary, new_text.as_bytes(), file::Access::Private)
+        .with_context(|| format!("write {}", path.display()))?;
     new_files.keep();
     remove_replaced_ca(&saved, &section, directory);
 

@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::Context as _;
+use piko_units::file::{self, Access};
 
 /// The directory that the service reads.
 pub(super) const DIR: &str = "/etc/piko";
@@ -57,13 +58,7 @@ fn sets_secret(line: &str) -> bool {
 
 /// Replaces the placeholder in one step, and keeps its mode, which lets the service read it whatever the umask.
 pub(super) fn replace(config: &Path, text: &str) -> anyhow::Result<()> {
-    let temp = config.with_added_extension("new");
-    let replace = || {
-        std::fs::write(&temp, text)?;
-        std::fs::set_permissions(&temp, std::fs::metadata(config)?.permissions())?;
-        std::fs::rename(&temp, config)
-    };
-    replace()
-        .inspect_err(|_| drop(std::fs::remove_file(&temp)))
+    let temporary = config.with_added_extension("new");
+    file::replace(config, &temporary, text.as_bytes(), Access::Unchanged)
         .with_context(|| format!("write {}", config.display()))
 }

@@ -2,14 +2,13 @@
 //! argument, which other local users could see. They are written to files readable only by their owner.
 
 use std::io::Write as _;
-#[cfg(unix)]
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use piko_auth::sign;
+use piko_units::file::{self, Access};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
@@ -27,7 +26,7 @@ pub(crate) fn read(file: &str) -> anyhow::Result<String> {
         bail!("expected a file name, not a token; pass the file that contains it, or - for standard input");
     }
     let name = if file == "-" { "standard input" } else { file };
-    piko_units::file::read_secret(Path::new(file)).with_context(|| format!("read {name}"))
+    file::read_secret(Path::new(file)).with_context(|| format!("read {name}"))
 }
 
 /// Creates a set of files, each given as `(path, text, private)`. If one exists or cannot be written, none are created,
@@ -58,22 +57,13 @@ pub(crate) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
         return write_new(path, text, true);
     }
     let is_token = |old: String| old.trim().is_empty() || sign::read(&old).is_ok();
-    if piko_units::file::is_stream(path) || !piko_units::file::read_text(path).is_ok_and(is_token) {
+    if file::is_stream(path) || !file::read_text(path).is_ok_and(is_token) {
         bail!(exists_message(path));
     }
     // A rename would replace a symbolic link instead of its target.
     let path = &std::fs::canonicalize(path).with_context(|| format!("write {}", path.display()))?;
-    let temp = path.with_added_extension(format!("new-{}", std::process::id()));
-    write_new(&temp, text, true)?;
-    let replaced = std::fs::metadata(path).and_then(|old| {
-        std::fs::set_permissions(&temp, old.permissions())?;
-        // Only root can change the owner, and other users do not need to.
-        #[cfg(unix)]
-        let _ = std::os::unix::fs::chown(&temp, Some(old.uid()), Some(old.gid()));
-        std::fs::rename(&temp, path)
-    });
-    replaced
-        .inspect_err(|_| drop(std::fs::remove_file(&temp)))
+    let temporary = path.with_added_extension(format!("new-{}", std::process::id()));
+    file::replace(path, &temporary, text.as_bytes(), Access::Unchanged)
         .with_context(|| format!("write {}", path.display()))
 }
 

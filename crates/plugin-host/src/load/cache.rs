@@ -1,12 +1,13 @@
 //! On-disk cache of compiled plugins, which avoids recompiling after a restart. Holds the crate's only unsafe code.
 
-use std::fs::{self, DirBuilder, File, Metadata, OpenOptions};
+use std::fs::{self, DirBuilder, File, Metadata};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use piko_units::file::{self, Access};
 use sha2::{Digest as _, Sha256};
 use wasmtime::Engine;
 use wasmtime::component::Component;
@@ -74,18 +75,9 @@ impl Cache {
     pub(crate) fn put(&self, engine: &Engine, digest: &str, component: &Component) -> io::Result<()> {
         let compiled = component.serialize().map_err(io::Error::other)?;
         let path = self.path(engine, digest);
-        let tmp_path = path.with_extension(format!("{}.tmp", std::process::id()));
-        // Never write through a leftover file from a process with the same PID: it may be a link.
-        match fs::remove_file(&tmp_path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
-        let mut file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(&tmp_path)?;
-        let written = file.write_all(&Sha256::digest(&compiled)).and_then(|()| file.write_all(&compiled));
-        written.and_then(|()| fs::rename(&tmp_path, path)).inspect_err(|_| {
-            // Do not leave a partial file on a full disk.
-            let _ = fs::remove_file(&tmp_path);
-        })
+        let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
+        let contents = [&Sha256::digest(&compiled)[..], &compiled].concat();
+        file::replace(&path, &temporary, &contents, Access::Private)
     }
 
     /// Deletes files unused for [`RETENTION`], except those of the `running` digests. Errors are ignored.

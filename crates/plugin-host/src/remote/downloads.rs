@@ -1,10 +1,11 @@
 //! On-disk cache of downloaded components, which lets a node start while their source is down.
 
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Read as _, Write as _};
+use std::fs::{DirBuilder, File};
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use piko_units::file::{self, Access};
 use tokio::task::spawn_blocking;
 
 use super::digest::Digest;
@@ -49,12 +50,6 @@ fn write_atomically(path: &Path, component: &[u8]) -> io::Result<()> {
         std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
         builder.recursive(true).create(dir)?;
     }
-    let tmp_path = path.with_extension(format!("{:016x}.tmp", rand::random::<u64>()));
-    let mut file = File::create_new(&tmp_path)?;
-    let written = file.write_all(component).and_then(|()| file.sync_all());
-    drop(file);
-    written.and_then(|()| fs::rename(&tmp_path, path)).inspect_err(|_| {
-        // Do not leave a partial file on a full disk.
-        let _ = fs::remove_file(&tmp_path);
-    })
+    let temporary = path.with_extension(format!("{:016x}.tmp", rand::random::<u64>()));
+    file::replace(path, &temporary, component, Access::Private)
 }

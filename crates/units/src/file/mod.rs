@@ -6,10 +6,13 @@
 //! - `-` for standard input, and pipes such as `/dev/stdin` or `<(command)`. A pipe can be read only once, so its
 //!   content is cached for the life of the process.
 //! - A leading `~` for the home directory.
+//!
+//! [`replace`] is the counterpart for writing a file that others may be reading.
 
 mod encoding;
 mod fingerprint;
 mod path;
+mod replace;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,6 +23,7 @@ use std::sync::{Mutex, PoisonError};
 pub use fingerprint::Fingerprint;
 use path::is_stdin;
 pub use path::{expand_home, is_stream};
+pub use replace::{Access, replace};
 
 /// Default size limit in bytes. The largest ordinary input, a system CA bundle, is about 250 KiB.
 pub const MAX_SIZE: u64 = 4 << 20;
