@@ -10,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use piko_units::{Invalid, file};
+use piko_units::{Invalid, file, unix_time};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
@@ -115,7 +115,7 @@ impl Tokens {
     /// Returns a provider's last token, unless it has expired.
     pub(super) fn last_valid(&self) -> Option<String> {
         let Source::Provider(_, last) = self.source.borrow().clone() else { return None };
-        last.filter(|token| expiry(token).is_none_or(|at| UNIX_EPOCH.elapsed().is_ok_and(|now| now < at)))
+        last.filter(|token| expiry(token).is_none_or(|at| unix_time() < at))
     }
 
     async fn fetch_fresh(&self) -> Result<Option<String>, AgentError> {

@@ -6,6 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::{Algorithm, DecodingKey};
+use piko_units::unix_time;
 use serde_json::{Map, Value};
 
 use crate::jwks::key_set::{self, KeySetError, Keys, MIN_WEAK_RSA_BITS};
@@ -73,7 +74,7 @@ impl IdTokenVerifier {
         {
             *issuer = GOOGLE_ISSUERS[0].into();
         }
-        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+        let now = unix_time().as_secs_f64();
         self.validation.check(&claims, now).map_err(describe)?;
         let text = |name: &str| claims.get(name).and_then(Value::as_str);
         let issued = claims.get("iat").and_then(Value::as_f64);

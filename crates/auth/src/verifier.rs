@@ -1,11 +1,11 @@
 //! Token verification: signature, validity period, audience and issuer.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey};
-use piko_units::Invalid;
+use piko_units::{Invalid, unix_time};
 
 use super::cache::{TokenCache, Verified};
 use super::claims::{Claims, Payload};
@@ -97,10 +97,6 @@ fn describe(error: &jsonwebtoken::errors::Error) -> String {
         ErrorKind::Json(e) => format!("has malformed claims: {e}"),
         _ => format!("is invalid: {error}"),
     }
-}
-
-fn unix_time() -> f64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64()
 }
 
 /// The source of verification keys.
@@ -280,7 +276,7 @@ impl Verifier {
     /// # Errors
     /// If the token is invalid.
     pub async fn check(&self, token: &str) -> Result<Claims, VerifyError> {
-        self.check_at(token, unix_time).await
+        self.check_at(token, || unix_time().as_secs_f64()).await
     }
 
     /// Verifies a token as of `now`, which returns the Unix time in seconds and is called after any wait for keys.
@@ -365,7 +361,7 @@ impl Verifier {
         // `disable_disconnect_on_expiry` keeps open.
         !self.disconnect_on_expiry
             && claims.key_set_id == jwks.id
-            && self.validation.has_expired(claims.json(), unix_time())
+            && self.validation.has_expired(claims.json(), unix_time().as_secs_f64())
     }
 
     /// Tries those of `keys` that support the token's algorithm, unless one of them has already verified `cached`.

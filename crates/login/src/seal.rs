@@ -1,13 +1,13 @@
 //! Authenticated encryption of the values that browsers carry between nodes.
 
 use std::io::{Read as _, Write as _};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
+use piko_units::unix_time;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
@@ -25,7 +25,7 @@ const COMPRESSED: u8 = 0;
 
 /// Seconds since the Unix epoch.
 pub(crate) fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_secs())
+    unix_time().as_secs()
 }
 
 /// SHA-256, as URL-safe text.

@@ -4,9 +4,9 @@
 //! in whole seconds and adds four dependencies to every program that embeds an agent.
 
 use std::fs::read_to_string;
-use std::time::UNIX_EPOCH;
 
 use piko_net::fd_limit;
+use piko_units::unix_time;
 use prometheus::{Counter, IntGauge, IntGaugeVec, Registry};
 use tokio::runtime::Handle;
 
@@ -32,7 +32,7 @@ impl ProcessMetrics {
     pub fn new(r: &Registry) -> ProcessMetrics {
         let started = gauge(r, "process_start_time_seconds", "Process start time, in Unix seconds");
         // systemd's `ProcSubset=pid` hides the boot time. Metrics are declared at startup, so the clock is close enough.
-        let now = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let now = || unix_time().as_secs();
         started.set(value(started_at().unwrap_or_else(now)));
         ProcessMetrics {
             cpu: add(r, Counter::new("process_cpu_seconds_total", "CPU time used by the process")),
@@ -108,7 +108,7 @@ fn number(file: &str, word: &str) -> Option<u64> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use std::time::{Duration, Instant, SystemTime};
+    use std::time::{Duration, Instant};
 
     use super::*;
 
@@ -121,7 +121,7 @@ mod tests {
         }
         let held = vec![1_u8; 64 << 20];
         assert!(memory().unwrap() > held.len() as u64);
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+        let now = unix_time().as_secs();
         let age = now.saturating_sub(started_at().unwrap());
         assert!(age < 3600, "it began {age} s ago");
     }

@@ -2,8 +2,8 @@
 //! copy on purpose, so it is kept as an export.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use piko_units::unix_time;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
 use tracing::warn;
@@ -69,7 +69,7 @@ impl Discarded {
 fn write(data_dir: &DataDir, copy: &Document) -> Result<(), DataDirError> {
     let directory = data_dir.subdirectory(DIRECTORY)?;
     let mut earlier = directory.files::<Value>(0)?;
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    let now = unix_time().as_secs();
     let file = directory.file::<Value>(&format!("{now}-{}.json", copy.revision), 0);
     file.overwrite_bare(&export(copy))?;
     warn!(file = %file.path().display(), "dynamic: kept the discarded copy; `piko apply -f FILE` restores it");

@@ -7,10 +7,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use piko_config::limits::MAX_VALUES;
+use piko_units::unix_millis;
 use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
-
-use crate::runtime::clock::unix_millis;
 
 /// The maximum size of a document in bytes, both as text and as the sum of its entries.
 pub(crate) const MAX_DOCUMENT_BYTES: usize = piko_config::limits::MAX_BYTES;

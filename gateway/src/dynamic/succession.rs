@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use piko_auth::RevocationList;
+use piko_units::unix_time;
 use piko_wire::TenantId;
 use serde_json::{Map, Value};
 
@@ -13,7 +14,6 @@ use super::compile::{EntryError, Overlay};
 use super::document::{Document, Edits, EntryKey, canonical};
 use super::format::INHERITED;
 use crate::config::Config;
-use crate::replicated::revocation::unix_time;
 
 /// The tenants that a write creates with the ID of a deleted one.
 pub(super) struct Successors(BTreeMap<TenantId, Predecessor>);

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::runtime::clock::unix_millis;
+use piko_units::unix_millis;
 
 /// Maximum logs in a cursor, which keeps it within a request head. Each node restart adds one.
 const MAX_LOGS: usize = 512;

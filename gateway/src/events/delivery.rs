@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use piko_net::http_client::{HttpClient, HttpError, Limits, retry_after};
 use piko_net::tls::LiveClientTls;
 use piko_policy::share::{FairQueue, Tenant};
-use piko_units::Backoff;
+use piko_units::{Backoff, unix_millis};
 use ring::hmac;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
@@ -24,7 +24,6 @@ use tracing::{debug, warn};
 use super::record::Record;
 use crate::config::{EventType, WebhookConfig};
 use crate::metrics::{EventMetrics, GaugeGuard};
-use crate::runtime::clock::unix_millis;
 
 /// The first retry delay. It doubles up to [`MAX_BACKOFF`].
 const MIN_BACKOFF: Duration = Duration::from_secs(1);

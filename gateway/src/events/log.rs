@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use piko_units::unix_millis;
 use serde::{Deserialize, Serialize};
 
 use super::cursor::Cursor;
 use super::record::Record;
-use crate::runtime::clock::unix_millis;
 
 /// Events retained per node: a few megabytes.
 pub(crate) const CAPACITY: usize = 10_000;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use piko_units::Secret;
+use piko_units::{Secret, unix_millis};
 use piko_wire::InvalidNode;
 
 use super::error::StartError;
@@ -12,7 +12,6 @@ use crate::cluster::trust::ClusterKey;
 use crate::cluster::{self, Identity};
 use crate::config::secret;
 use crate::config::{Config, advertised};
-use crate::runtime::clock::unix_millis;
 
 /// Derives the cluster key from the configured secrets or their files.
 pub(super) async fn key(config: &Config) -> Result<Option<ClusterKey>, StartError> {

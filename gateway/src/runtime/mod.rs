@@ -5,10 +5,9 @@
 //! - `phase` tracks readiness and draining, and `recheck` signals open connections to check their credentials again.
 //! - `tls` loads the ports' certificates and performs their handshakes.
 //! - `data_dir` reads and writes the files that outlive the process, and `persistent` keeps a value in one of them.
-//! - `address` watches the advertised address, and `clock` reads the time.
+//! - `address` watches the advertised address.
 
 pub(crate) mod address;
-pub(crate) mod clock;
 pub(crate) mod data_dir;
 pub(crate) mod persistent;
 pub(crate) mod phase;

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use piko_auth::Revocation;
+use piko_units::unix_time;
 use piko_wire::TenantId;
 use sha2::{Digest as _, Sha256};
 use tracing::{info, warn};
@@ -12,7 +13,7 @@ use tracing::{info, warn};
 use super::{Tenants, key_material};
 use crate::config::Config;
 use crate::dynamic::{Document, Overlay};
-use crate::replicated::revocation::{Revocations, Storage, unix_time};
+use crate::replicated::revocation::{Revocations, Storage};
 use crate::replicated::successions::Successions;
 use crate::runtime::data_dir::{DataDir, DataDirError};
 use crate::runtime::persistent::Persistent;

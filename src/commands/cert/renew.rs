@@ -1,10 +1,11 @@
 //! The `piko cert renew` command.
 
 use std::process::ExitCode;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use hyper::Method;
+use piko_units::unix_time;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
@@ -44,9 +45,7 @@ async fn renew(mut admin: Admin, name: &str, timeout: Duration) -> anyhow::Resul
     );
     let before = &response["certificate"];
     let start = Instant::now();
-    if before["renew_at"].as_u64().unwrap_or_default()
-        > UNIX_EPOCH.elapsed()?.saturating_add(timeout).as_secs()
-    {
+    if before["renew_at"].as_u64().unwrap_or_default() > unix_time().saturating_add(timeout).as_secs() {
         bail!("the certificate authority has requested a pause: {}", failure(before));
     }
     while start.elapsed() < timeout {

@@ -1,8 +1,8 @@
 //! Checks of a running node and of the members that it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::UNIX_EPOCH;
 
+use piko_units::unix_time;
 use serde_json::Value;
 
 use super::report::Report;
@@ -98,7 +98,7 @@ fn check_versions(report: &mut Report, versions: BTreeMap<String, Vec<String>>, 
 
 /// Reports a node's lasting faults and its clock. Returns its metrics, if it responds.
 async fn check_node(report: &mut Report, admin: &Admin, id: &str) -> Option<String> {
-    let now = || UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+    let now = || unix_time().as_secs_f64();
     let runbook = |alert: &str| format!("see {alert} in docs/operate/alerts.md");
     let name = format!("state of {id}");
     let before = now();

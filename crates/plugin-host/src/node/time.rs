@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use piko_units::unix_time;
 use tokio::time::Instant;
 
 /// The time as plugins see it. It also expires `kv` and `cache` entries, but has no effect on timeouts.
@@ -34,7 +35,7 @@ impl Clock {
 
     /// The time since the Unix epoch.
     pub(crate) fn wall(&self) -> Duration {
-        self.fixed().unwrap_or_else(|| SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+        self.fixed().unwrap_or_else(unix_time)
     }
 
     pub(crate) fn monotonic(&self) -> Duration {

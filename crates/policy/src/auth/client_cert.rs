@@ -4,10 +4,11 @@
 //! request, so a long connection or a resumed session does not outlive the certificate or a change of CAs.
 
 use std::collections::HashMap;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use piko_net::tls::ClientCas;
+use piko_units::unix_time;
 use ring::digest::{Context, SHA256, digest};
 use tracing::debug;
 use wildmatch::WildMatch;
@@ -80,7 +81,7 @@ impl ClientCert {
             hash.update(der);
         }
         let Some(&key) = hash.finish().as_ref().first_chunk() else { return Verdict::Untrusted };
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs().cast_signed());
+        let now = unix_time().as_secs().cast_signed();
         if let Some(cached) = self.cache.lock().get(&key).filter(|cached| now < cached.expires) {
             return cached.verdict.clone();
         }

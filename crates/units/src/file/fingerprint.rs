@@ -64,7 +64,7 @@ fn stable_inode(meta: &Metadata) -> Option<Inode> {
     use std::os::unix::fs::MetadataExt as _;
     /// The coarsest timestamp resolution in use (FAT), in seconds.
     const RESOLUTION: i64 = 2;
-    let now = i64::try_from(SystemTime::UNIX_EPOCH.elapsed().ok()?.as_secs()).ok()?;
+    let now = i64::try_from(crate::unix_time().as_secs()).ok()?;
     (now.saturating_sub(meta.ctime()) > RESOLUTION)
         .then(|| (meta.dev(), meta.ino(), meta.ctime(), meta.ctime_nsec()))
 }

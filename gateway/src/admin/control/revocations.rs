@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use piko_auth::{Revocation, RevocationKind, RevocationList};
+use piko_units::unix_time;
 use piko_wire::TenantId;
 use serde_json::Value;
 use tokio::time::{Instant, sleep_until};
@@ -13,7 +14,7 @@ use crate::admin::message::response::{AdminResponse, error, json};
 use crate::admin::state::State;
 use crate::admin::status::clocks;
 use crate::events::Event;
-use crate::replicated::revocation::{MAX_REVOCATIONS, unix_time};
+use crate::replicated::revocation::MAX_REVOCATIONS;
 use crate::tenants::Tenants;
 
 /// Revokes tokens, or lifts a block, on every node.

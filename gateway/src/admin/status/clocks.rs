@@ -3,12 +3,12 @@
 use std::ops::RangeInclusive;
 
 use futures_util::future::join_all;
+use piko_units::unix_time;
 use tracing::warn;
 
 use crate::admin::remote::peers;
 use crate::admin::state::State;
 use crate::peer::query::CLOCK_PATH;
-use crate::replicated::revocation::unix_time;
 
 /// Synchronized clocks differ by far less.
 const MAX_SKEW_SECONDS: u64 = 5;

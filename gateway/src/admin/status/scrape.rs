@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use piko_units::unix_time;
+
 use super::key_sets;
 use crate::admin::state::State;
 use crate::cluster::Status;
-use crate::replicated::revocation::unix_time;
 use crate::runtime::phase::Phase;
 use crate::runtime::tls;
 

@@ -1,9 +1,10 @@
 //! A certificate or the account, as nodes store and exchange it.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use instant_acme::CertificateIdentifier;
 use piko_net::tls::provider;
+use piko_units::unix_time;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, Der, PrivateKeyDer};
@@ -110,8 +111,7 @@ pub(super) fn is_obsolete(name: &str, version: i64, now: i64) -> bool {
 
 /// The current Unix time in seconds.
 pub(super) fn now() -> i64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(elapsed.as_secs()).unwrap_or(i64::MAX)
+    i64::try_from(unix_time().as_secs()).unwrap_or(i64::MAX)
 }
 
 /// Formats Unix seconds as RFC 3339.

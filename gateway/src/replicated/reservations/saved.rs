@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use piko_units::unix_millis;
 use piko_wire::NodeId;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
@@ -14,7 +15,6 @@ use tracing::warn;
 use super::claim::{Claim, Record};
 use super::state::{Local, MAX_CLAIMS, Remote};
 use super::store::{RESERVATION, Reservations};
-use crate::runtime::clock::unix_millis;
 use crate::runtime::data_dir::{DataDir, DataDirError, DataFile};
 
 const FILE_NAME: &str = "claims.json";

@@ -8,6 +8,7 @@ use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use piko_auth::RevocationList;
 use piko_tunnel::control::{HOST_UNAVAILABLE, PORT_UNAVAILABLE};
+use piko_units::unix_millis;
 use piko_wire::{EndpointKey, NodeId, TenantId};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
@@ -21,7 +22,6 @@ use super::state::{Local, MAX_CLAIMS, Remote, State};
 use super::table::ReservationTable;
 use crate::config::ProxyConfig;
 use crate::names::{ClaimSet, PublicPort, Resource};
-use crate::runtime::clock::unix_millis;
 
 /// How long a claim outlives its listener or its node, so that an agent gets it back after a reconnect or a restart.
 pub(super) const RESERVATION: Duration = Duration::from_secs(300);

@@ -3,4 +3,4 @@
 mod replicate;
 mod store;
 
-pub(crate) use store::{MAX_REVOCATIONS, Revocations, Storage, unix_time};
+pub(crate) use store::{MAX_REVOCATIONS, Revocations, Storage};

@@ -1,11 +1,11 @@
 //! This node's revocations, in memory and in `data_dir`.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use piko_auth::{Claims, Revocation, RevocationList};
+use piko_units::unix_time;
 use piko_wire::TenantId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -65,11 +65,6 @@ struct ListFile {
     digest: u128,
     /// Whether the last write failed, so that retries are not logged.
     failing: bool,
-}
-
-/// The time since the Unix epoch.
-pub(crate) fn unix_time() -> Duration {
-    UNIX_EPOCH.elapsed().unwrap_or_default()
 }
 
 impl Revocations {

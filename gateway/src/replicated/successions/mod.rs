@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
+use piko_units::unix_millis;
 use piko_wire::{NodeId, TenantId};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -22,7 +23,6 @@ use super::anti_entropy::Replica;
 use super::anti_entropy::notify::Notifying;
 use super::peers::Peers;
 use crate::peer::query::QueryError;
-use crate::runtime::clock::unix_millis;
 use crate::runtime::data_dir::{DataDir, DataDirError};
 use crate::runtime::persistent::Persistent;
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use piko_tunnel::liveness::lifecycle::{IDLE_RESUME_TIMEOUT, RELEASE_AFTER};
 use piko_tunnel::liveness::state::{CloseReason, Link};
+use piko_units::unix_time;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::replicated::revocation::unix_time;
 use crate::upstream::agent::Agent;
 use crate::upstream::inventory::{Connection, Tunnel, Tunnels};
 use crate::upstream::state::PortState;

@@ -10,6 +10,7 @@ mod plan;
 use std::time::Duration;
 
 use piko_auth::Revocation;
+use piko_units::unix_time;
 use piko_wire::TenantId;
 use tokio::time::sleep;
 use tracing::info;
@@ -18,7 +19,7 @@ use crate::dynamic::{
     Document, Dynamic, Edits, WriteError, WriteOptions, Written, close_inherited, close_orphans, is_in_file,
 };
 use crate::replicated::Replicator;
-use crate::replicated::revocation::{Revocations, unix_time};
+use crate::replicated::revocation::Revocations;
 pub(crate) use export::Export;
 use plan::Plan;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use piko_auth::{Revocation, RevocationList};
+use piko_units::unix_time;
 use piko_wire::TenantId;
 
 use super::export::Export;
 use crate::dynamic::{Document, EntryKey};
-use crate::replicated::revocation::unix_time;
 
 /// What a restore does besides writing its entries.
 #[derive(Default)]
