@@ -93,6 +93,15 @@ impl Admin {
     }
 }
 
+/// A port that is dropped without a graceful stop closes at once, along with its connections.
+impl Drop for Admin {
+    fn drop(&mut self) {
+        self.stop.cancel();
+        self.port.close();
+        self.port.abort();
+    }
+}
+
 async fn serve(conn: Conn, client: Option<VerifiedClient>, state: Arc<State>, stop: CancellationToken) {
     let probes_only = conn.permit().is_reserve();
     let watch = conn.watch();

@@ -223,6 +223,15 @@ impl Proxy {
     }
 }
 
+/// A port that is dropped without a graceful stop closes at once, along with its connections.
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        self.public_ports.close();
+        self.port.close();
+        self.port.abort();
+    }
+}
+
 /// Ends the connections that would otherwise keep a closed port's node running without a request: those with an
 /// unfinished handshake or request head, and those that their clients do not close.
 async fn abort_unused(port: &Port) -> Infallible {

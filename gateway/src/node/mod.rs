@@ -25,6 +25,8 @@ mod shutdown;
 pub mod simulated;
 mod sockets;
 mod startup;
+#[cfg(test)]
+mod tests;
 mod trust_files;
 
 use std::sync::Arc;
@@ -35,6 +37,7 @@ use piko_telemetry::traces::Traces;
 use piko_wire::{EndpointKey, NodeId};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
+use tokio_util::sync::DropGuard;
 use tracing::{info, warn};
 
 use crate::admin;
@@ -61,7 +64,7 @@ const REJOIN_DELAY: Duration = Duration::from_secs(2);
 /// A running node.
 ///
 /// Call [`Node::start`], [`Node::join`] and [`Node::mark_ready`] in that order, and stop the node with
-/// [`Node::shutdown`].
+/// [`Node::shutdown`]. Dropping it instead closes its ports and aborts its connections at once.
 pub struct Node {
     id: NodeId,
     local: LocalAddrs,
@@ -74,6 +77,8 @@ pub struct Node {
     /// The sockets for clients and agents, until [`Node::listen`] hands them to their ports.
     sockets: parking_lot::Mutex<Option<TrafficSockets>>,
     parts: Parts,
+    /// The guard that cancels the background tasks if the node is dropped without a shutdown.
+    _cancel_background: DropGuard,
 }
 
 impl Node {
@@ -82,8 +87,8 @@ impl Node {
     /// Several nodes may share `workers`. Request spans are sent to `traces`.
     ///
     /// # Errors
-    /// Returns an error if the configuration or a file that it names is invalid, or if a port cannot be bound. No port
-    /// stays bound in those cases.
+    /// Returns an error if the configuration or a file that it names is invalid, or if a port cannot be bound. A failed
+    /// start closes the ports that it has opened.
     pub async fn start(config: Config, workers: Arc<Workers>, traces: Traces) -> Result<Node, StartError> {
         // Configuration errors are found before any port is bound, and `check_startup` must find them too. Plugins
         // compile first as well, or clients would wait on a port that is not being served.
@@ -97,6 +102,7 @@ impl Node {
 
         let shared = startup.build_shared(&compiled, &cluster, prepared.webhooks, workers, traces)?;
         let background = shared.spawn_background(&startup.tls, peer::dial_tcp(shared.link_auth.clone()));
+        let cancel_background = background.stop.clone().drop_guard();
 
         let replicators = startup.start_replication(&shared, &background);
         startup.restore_state(&shared, &background).await?;
@@ -124,10 +130,15 @@ impl Node {
             sockets: Some(sockets.traffic).into(),
             parts: Parts { traffic, cluster: cluster.clone(), admin, background },
             cluster,
+            _cancel_background: cancel_background,
         };
         if config.cluster.join.is_empty() {
             node.reloader.router.startup.start();
-            node.listen()?;
+            if let Err(error) = node.listen() {
+                // The tasks save the resumed webhook events as they stop, which the process must wait for.
+                node.parts.background.clone().stop().await;
+                return Err(error);
+            }
         }
         node.log_started();
         Ok(node)

@@ -161,6 +161,14 @@ impl PeerPort {
     }
 }
 
+/// A port that is dropped without a graceful stop closes at once, along with its connections.
+impl Drop for PeerPort {
+    fn drop(&mut self) {
+        self.shared.abort.cancel();
+        self.port.close();
+    }
+}
+
 /// Authenticates and serves one inbound connection.
 async fn accept_link(accepted: AcceptedConnection, shared: Shared) {
     let AcceptedConnection { stream, from: addr, permit, .. } = accepted;

@@ -176,6 +176,15 @@ impl UpstreamPort {
     }
 }
 
+/// A port that is dropped without a graceful stop closes at once, along with its connections.
+impl Drop for UpstreamPort {
+    fn drop(&mut self) {
+        self.accepting.cancel();
+        self.shared.abort.cancel();
+        self.port.close();
+    }
+}
+
 /// A handle that takes over the agents that connect through the proxy port.
 #[derive(Clone)]
 pub(crate) struct AgentHandoff {
