@@ -114,6 +114,19 @@ fn an_invalid_tenant_closes_only_itself_and_keeps_its_domains() {
 }
 
 #[test]
+fn a_deleted_tenant_releases_only_domains_that_the_node_serves() {
+    for (domain, is_released) in [("acme.example.com", true), ("notexample.com", false)] {
+        let tenant = format!("{{domains: [{domain}], auth: {{hmac_secret_key: {KEY}}}}}");
+        let text = format!("proxy: {{tenants: {{acme: {tenant}}}}}");
+        let before = overlay(FILE, document(&Document::default(), &text));
+        assert!(before.errors.is_empty());
+        let after = overlay(FILE, Document::default());
+        let weakened = after.weakened_since(&before);
+        assert_eq!(weakened.iter().any(|guard| guard.change.contains(domain)), is_released, "{weakened:?}");
+    }
+}
+
+#[test]
 fn secrets_are_hidden_and_survive_a_round_trip() {
     let text = json!({
         "proxy": {
