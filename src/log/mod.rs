@@ -87,9 +87,14 @@ mod tests {
 
     #[test]
     fn modules_of_earlier_releases_enable_their_targets() {
-        let config =
-            LogConfig { subsystems: vec!["piko_gateway::policy::auth".into()], ..LogConfig::default() };
-        assert!(config.targets().any(|target| target == "piko_policy"));
+        for (module, expected) in [
+            ("piko_gateway::policy::auth", "piko_policy"),
+            ("piko_gateway::upstream::lanes", "piko_gateway::upstream::session"),
+            ("piko_gateway::upstream::tunnel::listeners", "piko_gateway::upstream"),
+        ] {
+            let config = LogConfig { subsystems: vec![module.into()], ..LogConfig::default() };
+            assert!(config.targets().any(|target| target == expected), "{module}");
+        }
     }
 
     #[test]
@@ -101,7 +106,7 @@ mod tests {
             tracing_subscriber::registry().with(filter(&config, false)),
             || {
                 assert!(enabled!(target: "piko::access", Level::DEBUG));
-                assert!(enabled!(target: "piko_gateway::upstream::tunnel", Level::DEBUG));
+                assert!(enabled!(target: "piko_gateway::upstream::session", Level::DEBUG));
                 assert!(!enabled!(target: "piko_gateway::proxy", Level::DEBUG));
             },
         );

@@ -27,15 +27,18 @@ const GO_SUBSYSTEMS: [(&[&str], &[&str]); 7] = [
     (&["main", "server"], &["piko::commands", "piko_gateway::node"]),
 ];
 
-/// Modules that release 0.3.0 had in `piko_gateway`, and their log targets now.
-const MOVED_MODULES: [(&[&str], &str); 7] = [
+/// Modules that earlier releases had in `piko_gateway`, and the log targets that contain their lines.
+const MOVED_MODULES: [(&[&str], &str); 10] = [
     (&["certificates"], "piko_gateway::replicated::certificates"),
     (&["claims"], "piko_gateway::replicated::reservations"),
     (&["revocation"], "piko_gateway::replicated::revocation"),
     (&["policy"], "piko_policy"),
     (&["trust"], "piko_gateway::cluster::trust"),
-    (&["ports", "reload", "shutdown"], "piko_gateway::node"),
+    (&["ports", "reload", "shutdown", "node::membership"], "piko_gateway::node"),
     (&["data_dir", "tls", "watchdog", "workers"], "piko_gateway::runtime"),
+    (&["upstream::lanes", "upstream::outage"], "piko_gateway::upstream::session"),
+    (&["upstream::rebalance", "upstream::serve"], "piko_gateway::upstream::port"),
+    (&["upstream::renew", "upstream::replaced", "upstream::tunnel"], "piko_gateway::upstream"),
 ];
 
 /// Logging.
@@ -88,18 +91,7 @@ impl Default for LogConfig {
 impl LogConfig {
     /// The log targets of `subsystems`, with the names of Piko in Go and of earlier releases translated.
     pub fn targets(&self) -> impl Iterator<Item = &str> {
-        self.subsystems.iter().flat_map(|name| {
-            let go = GO_SUBSYSTEMS.iter().find(|(names, _)| names.contains(&name.as_str()));
-            let module = name.strip_prefix("piko_gateway::").and_then(|path| path.split("::").next());
-            let moved =
-                MOVED_MODULES.iter().find(|(names, _)| module.is_some_and(|module| names.contains(&module)));
-            let moved =
-                moved.map(|(_, target)| *target).or((name == "piko_gateway").then_some("piko_policy"));
-            go.map_or_else(
-                || std::iter::once(name.as_str()).chain(moved).collect(),
-                |(_, targets)| targets.to_vec(),
-            )
-        })
+        self.subsystems.iter().flat_map(|name| subsystem_targets(name))
     }
 
     /// Checks the level, and that each subsystem is a module path.
@@ -119,6 +111,28 @@ impl LogConfig {
             }
         }
     }
+}
+
+fn subsystem_targets(name: &str) -> Vec<&str> {
+    if let Some((_, targets)) = GO_SUBSYSTEMS.iter().find(|(names, _)| names.contains(&name)) {
+        return targets.to_vec();
+    }
+    let mut targets = vec![name];
+    targets.extend(moved_target(name));
+    targets
+}
+
+/// Returns the target that has taken over log lines of the module `name`.
+fn moved_target(name: &str) -> Option<&'static str> {
+    if name == "piko_gateway" {
+        return Some("piko_policy");
+    }
+    let path = name.strip_prefix("piko_gateway::")?;
+    let contains_path = |module: &&str| {
+        path.strip_prefix(module).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
+    };
+    let (_, target) = MOVED_MODULES.iter().find(|(modules, _)| modules.iter().any(contains_path))?;
+    Some(target)
 }
 
 /// Reads a level in any case. Logs write it as `INFO`.
