@@ -180,7 +180,7 @@ async fn next_role(line: &Line, streams: &Streams) -> Role {
         }
         Role::Retired => {
             // Streams may be on their way until the node has read `unlisten`.
-            line.until_suspended(false).await;
+            line.until_resumed().await;
             line.queueing_delay().await;
             streams.open.wait().await;
             Role::Finishing

@@ -117,7 +117,7 @@ impl Lanes {
         // A transfer's task stays on its thread, which is usually the first.
         let slot = if kind == LaneKind::Bulk { self.threads.first() } else { self.threads.next() };
         for attempt in 0..attempts {
-            self.tunnel.until_suspended(false).await;
+            self.tunnel.until_resumed().await;
             let permit = self.cluster.connections.for_lane()?;
             let settings = self.settings.clone();
             let streams = self.streams.clone();

@@ -330,8 +330,8 @@ async fn finish(
 /// Waits until a suspension has lasted this long.
 async fn stays_suspended(line: &Line, duration: Duration) {
     loop {
-        line.until_suspended(true).await;
-        if timeout(duration, line.until_suspended(false)).await.is_err() {
+        line.until_suspended().await;
+        if timeout(duration, line.until_resumed()).await.is_err() {
             return;
         }
     }

@@ -144,13 +144,13 @@ async fn streams_outlive_an_outage_until_the_session_timeout() {
     let [up, down] = tunnel.stream(None).await;
     let state = tunnel.opener.windows().line();
     line.interrupt();
-    timeout(16 * SECOND, state.until_suspended(true)).await.unwrap();
+    timeout(16 * SECOND, state.until_suspended()).await.unwrap();
     sleep(100 * SECOND).await;
     line.restore();
     transfer(up, 1000, None).await.unwrap();
-    timeout(SECOND, state.until_suspended(false)).await.unwrap();
+    timeout(SECOND, state.until_resumed()).await.unwrap();
     line.interrupt();
-    timeout(16 * SECOND, state.until_suspended(true)).await.expect("an outage is no long round trip");
+    timeout(16 * SECOND, state.until_suspended()).await.expect("an outage is no long round trip");
     assert!(timeout(121 * SECOND, transfer(down, 1000, None)).await.unwrap().is_err());
 }
 
@@ -337,5 +337,5 @@ async fn old_data_does_not_satisfy_a_probe() {
     state.send(Event::Probe(SECOND));
     receiver.data().await.unwrap().unwrap();
     line.interrupt();
-    timeout(2 * SECOND, state.until_suspended(true)).await.unwrap();
+    timeout(2 * SECOND, state.until_suspended()).await.unwrap();
 }

@@ -151,7 +151,7 @@ impl Dialer {
         };
         let reason = tokio::select! {
             ended = &mut driver => return ended,
-            () = target.line().until_suspended(true) => SessionError::Dead(self.connector.settings.ping_timeout),
+            () = target.line().until_suspended() => SessionError::Dead(self.connector.settings.ping_timeout),
             () = gone.cancelled() => SessionError::Closed,
             ended = leaving => ended,
             never = watch_liveness(&node.id, &target, &entry) => match never {},

@@ -157,13 +157,13 @@ fn round_trips_credited(received: u64) -> u8 {
 pub(crate) async fn until_crossed(line: &Line, received: impl Fn() -> u64) {
     let mut round_trips = 0;
     while round_trips < MAX_ROUND_TRIPS {
-        line.until_suspended(false).await;
+        line.until_resumed().await;
         let before = received();
         // A slow acknowledgment may itself have waited in an outage.
         round_trips +=
             if line.queueing_delay().await < SILENCE { round_trips_credited(received() - before) } else { 1 };
     }
-    line.until_suspended(false).await;
+    line.until_resumed().await;
 }
 
 #[cfg(test)]

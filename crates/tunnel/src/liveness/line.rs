@@ -176,9 +176,14 @@ impl Line {
         start.elapsed().saturating_sub(self.min_rtt())
     }
 
-    /// Waits until [`Line::is_suspended`] has this value. It is cancel safe.
-    pub fn until_suspended(&self, suspended: bool) -> impl Future<Output = ()> {
-        self.until(move |line| line.is_suspended() == suspended)
+    /// Waits until the connection [is suspended](Line::is_suspended). It is cancel safe.
+    pub fn until_suspended(&self) -> impl Future<Output = ()> {
+        self.until(Line::is_suspended)
+    }
+
+    /// Waits until the connection is not suspended, which may be at once. It is cancel safe.
+    pub fn until_resumed(&self) -> impl Future<Output = ()> {
+        self.until(|line| !line.is_suspended())
     }
 
     /// Waits until the connection has reached or passed this role. It is cancel safe.

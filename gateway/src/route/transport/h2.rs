@@ -137,7 +137,7 @@ impl Transport {
     pub(crate) async fn strands_flow(&self, has_alternative: impl Fn() -> bool) {
         let line = self.line();
         loop {
-            line.until_suspended(true).await;
+            line.until_suspended().await;
             tokio::time::sleep(RESUME_WAIT + 4 * line.min_rtt()).await;
             if line.is_suspended() && has_alternative() {
                 return;

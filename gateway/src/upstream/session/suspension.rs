@@ -22,7 +22,7 @@ const PER_STREAM: u64 = 40 << 10;
 /// a lane.
 pub(super) async fn watch(tunnel: &Tunnel, connection: &Connection, shared: &PortState) -> Infallible {
     loop {
-        tunnel.line().until_suspended(true).await;
+        tunnel.line().until_suspended().await;
         // The future is boxed, because inline it would enlarge every idle tunnel.
         Box::pin(suspension(tunnel, connection, shared)).await;
     }
