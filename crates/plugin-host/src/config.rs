@@ -245,8 +245,8 @@ impl PluginConfig {
         if plugins.len() > MAX_PLUGINS {
             return Err(Invalid::new("plugins", format!("at most {} plugins", MAX_PLUGINS)));
         }
-        let total: u32 = plugins.iter().map(|p| p.max_instances).sum();
-        if total > MAX_CONFIGURED {
+        let total: u64 = plugins.iter().map(|plugin| u64::from(plugin.max_instances)).sum();
+        if total > u64::from(MAX_CONFIGURED) {
             let message = format!("max_instances add up to {total}, more than {MAX_CONFIGURED}");
             return Err(Invalid::new("plugins", message));
         }
