@@ -2,7 +2,6 @@
 
 import contextlib
 import http.client
-import http.server
 import os
 import subprocess
 import tempfile
@@ -10,30 +9,23 @@ import threading
 import unittest
 from pathlib import Path
 
-from testkit import free_port, spawn, wait_for
+from testkit import spawn, wait_for
+from testkit.node import Node
+from testkit.service import Handler, Service
 
 ROOT = Path(__file__).resolve().parents[2]
 AGENT, PIKO = os.environ["AGENT"], os.environ["PIKO"]
 
 
-class Service(http.server.BaseHTTPRequestHandler):
+class Backend(Handler):
     """Responds with the path, and records POST bodies as an OTLP collector would."""
 
     def do_GET(self):
-        self.respond(self.path.encode())
+        self.send(200, self.path.encode())
 
     def do_POST(self):
-        self.server.posts.append((self.path, self.rfile.read(int(self.headers["content-length"]))))
-        self.respond(b"")
-
-    def respond(self, body):
-        self.send_response(200)
-        self.send_header("content-length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-
-    def log_message(self, *args):
-        pass
+        self.server.posts.append((self.path, self.read_body()))
+        self.send(200)
 
 
 def get(port, path, headers=None):
@@ -75,16 +67,13 @@ class Case(unittest.TestCase):
         return server
 
     def service(self):
-        server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Service)
-        server.posts = []
-        return self.serve(server)
+        return self.enterContext(Service(Backend, posts=[]))
 
     def node(self, *flags):
         """Starts a node, and returns its proxy and upstream ports."""
-        ports = {name: free_port() for name in ("proxy", "upstream", "admin", "cluster.gossip", "cluster.peer")}
-        self.spawn(PIKO, "server", *(f"--{name}.bind-addr=127.0.0.1:{port}" for name, port in ports.items()), *flags)
-        self.eventually(lambda: get(ports["admin"], "/ready") is not None)
-        return ports["proxy"], ports["upstream"]
+        node = Node(self.enterContext(contextlib.ExitStack()), PIKO, self.log, env=self.env, cwd=self.dir)
+        node.start({}, *flags)
+        return node.proxy_port, node.upstream_port
 
     def eventually(self, condition):
         wait_for("the condition", condition, error=lambda text: AssertionError(f"{text}\n{self.log.read_text()}"))

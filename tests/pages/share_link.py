@@ -9,7 +9,7 @@ from http.client import HTTPSConnection
 from pathlib import Path
 
 from pages.browser import Browser, eventually
-from plugins.link_site import BY_LINK, PLUGIN, Service, assert_no_token, expired_token, new_token
+from plugins.link_site import BY_LINK, PLUGIN, assert_no_token, expired_token, new_token, start_service
 from plugins.node_pair import piko, scratch, start_nodes
 
 # The functions with which a page tries to reach a host.
@@ -79,9 +79,9 @@ def main():
         }
         # With a secret, the nodes need not trust each other's certificates.
         first, second = start_nodes(stack, {"proxy": proxy, "plugins": [PLUGIN], "cluster": {"secret": "s" * 32}})
-        service = Service(FILES)
+        service = start_service(FILES)
         second.agent("--endpoints=" + ",".join(f"{name}/{service.addr}" for name in proxy["endpoints"]))
-        port = first.proxy.split(":")[1]
+        port = first.proxy_port
         app, sibling, portal = (f"{host}:{port}" for host in ("app.boxes.test", "sibling.boxes.test", "portal.test"))
         token = new_token(app, "app", "--subject=ada", "--expires=2h")
         sibling_token = new_token(sibling, "sibling", "--expires=2h")

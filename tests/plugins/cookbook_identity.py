@@ -5,7 +5,6 @@ import concurrent.futures
 import contextlib
 import hashlib
 import http.client
-import http.server
 import json
 import os
 import shutil
@@ -21,6 +20,7 @@ from login.providers import SECRET, OidcProvider
 from login.steps import log_in, page, visit
 from pages.browser import Browser
 from testkit import free_port, spawn, wait_for
+from testkit.service import Handler, Service
 from two_nodes import TIMEOUT, cluster, received, send, tried
 
 # Chromium resolves every name under localhost to loopback.
@@ -102,7 +102,7 @@ def key_or_login():
     assert "key-of-" not in Path("piko.log").read_text()
 
 
-class TokenService(http.server.BaseHTTPRequestHandler):
+class TokenService(Handler):
     """Exchanges tokens as RFC 8693 describes. The subject's name may select a failure."""
 
     KEY = "e" * 32
@@ -112,7 +112,7 @@ class TokenService(http.server.BaseHTTPRequestHandler):
     def do_POST(self):
         import jwt
 
-        form = dict(urllib.parse.parse_qsl(self.rfile.read(int(self.headers["content-length"])).decode()))
+        form = dict(urllib.parse.parse_qsl(self.read_body().decode()))
         self.exchanges.append((self.headers["authorization"], form))
         assert self.may_respond.wait(TIMEOUT), "the clients did not send their requests"
         subject = jwt.decode(form["subject_token"], options={"verify_signature": False})["sub"]
@@ -120,12 +120,7 @@ class TokenService(http.server.BaseHTTPRequestHandler):
         issued = {"access_token": token, "token_type": "Bearer", "expires_in": 10 if subject == "brief" else 3600}
         failures = {"refused": (400, {"error": "invalid_target"}), "broken": (500, {}), "garbled": (200, {})}
         status, reply = failures.get(subject, (200, issued))
-        self.send_response(status)
-        self.end_headers()
-        self.wfile.write(json.dumps(reply).encode())
-
-    def log_message(self, *_):
-        pass
+        self.send(status, json.dumps(reply).encode())
 
 
 def send_concurrently(port, headers, count):
@@ -206,11 +201,9 @@ def check_exchange(url, on_error):
 
 
 def token_exchange():
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), TokenService) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+    with Service(TokenService) as server:
         for on_error in ("deny", "allow"):
             check_exchange(f"http://127.0.0.1:{server.server_port}/token", on_error)
-        server.shutdown()
 
 
 def session_cookie():

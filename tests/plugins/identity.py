@@ -20,7 +20,7 @@ def check_authenticate(node):
         # `on-request` would respond to this path, so reaching the service shows that it has been replaced.
         return node.send("/time", {"x-piko-endpoint": "guarded", "x-way": way})
 
-    node.agent("http", "guarded")
+    node.listen("http", "guarded")
     wait_for("the guarded endpoint", lambda: send("allow")[0] == 200)
     user = {"x-piko-auth-method": "plugin", "x-piko-auth-user": "ada", "x-piko-auth-groups": "staff,ops"}
     equal(json.loads(send("allow")[1]), ["GET", "/time", {"x-a": "authenticated", **user}, ""])
@@ -43,8 +43,8 @@ def check_upstreams(node):
         return status, headers["x-upstream"]
 
     equal(ids("pool"), [])
-    node.agent("http", "pool")
-    node.agent("http", "pool")
+    node.listen("http", "pool")
+    node.listen("http", "pool")
     wait_for("two agents", lambda: len(ids("pool")) == 2)
     pool = ids("pool")
     for upstream in pool:

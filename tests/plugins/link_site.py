@@ -2,11 +2,10 @@
 
 import base64
 import hashlib
-import http.server
 import json
-import threading
 
 from plugins.node_pair import ROOT, piko
+from testkit.service import Handler, Service
 
 PLUGIN = {
     "name": "links",
@@ -39,22 +38,16 @@ def assert_no_token(where, text):
         assert token.rsplit(".", 1)[1] not in text, f"a token has reached {where}"
 
 
-class Service(http.server.ThreadingHTTPServer):
+def start_service(files=None):
     """Serves `files` by path, greets WebSockets, and echoes the head of any other request."""
-
-    def __init__(self, files=None):
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.files = files or {}
-        self.received = []
-        self.addr = f"127.0.0.1:{self.server_port}"
-        threading.Thread(target=self.serve_forever, daemon=True).start()
+    return Service(Site, files=files or {}, received=[])
 
 
-class Handler(http.server.BaseHTTPRequestHandler):
+class Site(Handler):
     protocol_version = "HTTP/1.1"
 
     def respond(self):
-        body = self.rfile.read(int(self.headers.get("content-length", 0)))
+        body = self.read_body()
         head = {name.lower(): value for name, value in self.headers.items()}
         head |= {":method": self.command, ":path": self.path}
         self.server.received.append(head | {":body": body.decode(errors="replace")})
@@ -62,11 +55,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.greet(head)
             return
         content_type, text = self.server.files.get(self.path.split("?")[0], ("application/json", json.dumps(head)))
-        self.send_response(200)
-        self.send_header("content-type", content_type)
-        self.send_header("content-length", str(len(text.encode())))
-        self.end_headers()
-        self.wfile.write(text.encode())
+        self.send(200, text.encode(), {"content-type": content_type})
 
     def greet(self, head):
         digest = hashlib.sha1((head["sec-websocket-key"] + WEBSOCKET_GUID).encode()).digest()
@@ -82,6 +71,3 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.close_connection = True
 
     do_GET = do_POST = respond
-
-    def log_message(self, *_):
-        pass

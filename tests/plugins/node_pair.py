@@ -1,15 +1,13 @@
 """A cluster of two nodes with the same settings, for the tests of plugins that must work through any node."""
 
 import contextlib
-import json
 import os
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from testkit import free_port, spawn, wait_for
-from testkit.client import request
+from testkit.node import Node
 
 ROOT = Path(__file__).resolve().parents[2]
 PIKO = Path(os.environ.get("PIKO", ROOT / "target/debug/piko")).resolve()
@@ -32,24 +30,9 @@ def scratch():
             raise
 
 
-class Node:
-    def __init__(self, stack, config, join=None):
-        self.stack = stack
-        self.proxy, self.upstream, self.admin, self.gossip = (f"127.0.0.1:{free_port()}" for _ in range(4))
-        path = Path(f"node-{self.admin}.yaml")
-        path.write_text(json.dumps(config))
-        flags = [f"--{port}.bind-addr={getattr(self, port)}" for port in ("proxy", "upstream", "admin")]
-        flags += [f"--cluster.gossip.bind-addr={self.gossip}", "--cluster.peer.bind-addr=127.0.0.1:0"]
-        if join:
-            flags.append(f"--cluster.join={join.gossip}")
-        process = spawn(stack, "piko.log", PIKO, "server", f"--config.path={path}", *flags)
-        wait_for("the node", lambda: process.poll() or request(self.admin, "GET", "/ready").status == 200, timeout=600)
-        assert process.poll() is None, "the node has exited"
-
-    def agent(self, *args):
-        return spawn(self.stack, "piko.log", PIKO, "agent", *args, f"--connect.url=http://{self.upstream}")
-
-
 def start_nodes(stack, config):
-    first = Node(stack, config)
-    return first, Node(stack, config, join=first)
+    first = Node(stack, PIKO)
+    first.start(config)
+    second = Node(stack, PIKO)
+    second.start(config, f"--cluster.join={first.gossip}")
+    return first, second

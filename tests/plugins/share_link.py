@@ -5,16 +5,15 @@ Usage: tests/python tests/plugins/share_link.py
 
 import base64
 import hmac
-import http.server
 import json
 import subprocess
-import threading
 from pathlib import Path
 
-from plugins.link_site import BY_LINK, PLUGIN, Service, assert_no_token, expired_token, new_token
+from plugins.link_site import BY_LINK, PLUGIN, assert_no_token, expired_token, new_token, start_service
 from plugins.node_pair import PIKO, piko, scratch, start_nodes
 from testkit import free_port, wait_for
 from testkit.client import request
+from testkit.service import Handler, Service
 
 APP = "app.example.com"
 WEBSOCKET = {
@@ -26,30 +25,24 @@ WEBSOCKET = {
 KEY_PAIRS = ("ES256", "ES384", "EdDSA")
 
 
-class Collector(http.server.BaseHTTPRequestHandler):
+class Collector(Handler):
     """Keeps the bytes of OTLP exports, in which text is not encoded."""
 
     exports = []
 
     def do_POST(self):
-        self.exports.append(self.rfile.read(int(self.headers["content-length"])).decode("latin-1"))
-        self.send_response(200)
-        self.send_header("content-length", "0")
-        self.end_headers()
-
-    def log_message(self, *_):
-        pass
+        self.exports.append(self.read_body().decode("latin-1"))
+        self.send(200)
 
 
 class Site:
     """Two nodes, and an agent at the second one."""
 
     def __init__(self, stack):
-        self.service = Service()
-        self.second_port = Service()
+        self.service = start_service()
+        self.second_port = start_service()
         self.inspector = f"127.0.0.1:{free_port()}"
-        collector = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Collector)
-        threading.Thread(target=collector.serve_forever, daemon=True).start()
+        collector = Service(Collector)
         piko("token", "key", "link.key")
         routes = [
             {"path": "/public", "public": True},

@@ -2,7 +2,6 @@
 
 import contextlib
 import http.client
-import http.server
 import json
 import subprocess
 import sys
@@ -11,8 +10,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from harness import PIKO, equal
-from testkit import free_port, spawn, wait_for
+from harness import PIKO
+from testkit import wait_for
+from testkit.node import Node
+from testkit.service import Handler, Service
 
 # Only a test that has failed waits this long.
 TIMEOUT = 60
@@ -42,7 +43,7 @@ UPLOAD_START = 2_000_000
 service_has_read = threading.Event()
 
 
-class Service(http.server.BaseHTTPRequestHandler):
+class Recorder(Handler):
     protocol_version = "HTTP/1.1"
 
     def respond(self) -> None:
@@ -69,16 +70,8 @@ class Service(http.server.BaseHTTPRequestHandler):
             self.wfile.write(b"%x\r\n%b\r\n" % (len(end), end))
         self.wfile.write(b"0\r\n\r\n")
 
-    def handle(self) -> None:
-        # The node closes the connection of a response that it discards.
-        with contextlib.suppress(ConnectionError):
-            super().handle()
 
-    def log_message(self, *_: object) -> None:
-        pass
-
-
-Behavior = Callable[[Service, Received], None]
+Behavior = Callable[[Recorder, Received], None]
 
 
 @contextlib.contextmanager
@@ -98,24 +91,14 @@ def tried() -> list[str]:
     return [attempt.endpoint for attempt in received]
 
 
-def start_node(stack: contextlib.ExitStack, name: str, config: dict[str, Any], port: int | None) -> dict[str, int]:
-    ports = {section: free_port() for section in ("upstream", "admin", "gossip", "peer")}
-    ports["proxy"] = port or free_port()
-    bind = {section: {"bind_addr": f"127.0.0.1:{port}"} for section, port in ports.items()}
-    config = config | {section: config.get(section, {}) | bind[section] for section in ("proxy", "upstream", "admin")}
-    config["cluster"] = config.get("cluster", {}) | {section: bind[section] for section in ("gossip", "peer")}
-    Path(f"{name}.yaml").write_text(json.dumps(config))
-    node = spawn(stack, "piko.log", PIKO, "server", f"--config.path={name}.yaml")
-    wait_for(name, lambda: node.poll() or send(ports["admin"], "/ready").status == 200, timeout=600)
-    equal(node.poll(), None)
-    return ports
-
-
 @contextlib.contextmanager
 def cluster(
     plugins: list[Any], proxy: dict[str, Any], endpoints: list[str], behavior: Behavior, port: int | None = None
 ) -> Iterator[int]:
-    """Yield the proxy port of the node that has no agent, which is `port` if that is given."""
+    """Yield the proxy port of the node that has no agent, which is `port` if that is given.
+
+    The other node's configuration stays behind in far.yaml.
+    """
     Path("users").write_text(HTPASSWD)
     Path("piko.log").write_text("")
     if not Path("cluster.secret").exists():
@@ -123,25 +106,24 @@ def cluster(
     with contextlib.ExitStack() as stack:
         try:
             config = {"plugins": plugins, "proxy": proxy, "cluster": {"secret_file": "cluster.secret"}}
-            far = start_node(stack, "far", config, None)
-            config["cluster"]["join"] = [f"127.0.0.1:{far['gossip']}"]
-            near = start_node(stack, "near", config, port)
+            far = Node(stack, PIKO)
+            far.config_path = Path("far.yaml")
+            far.start(config)
+            near = Node(stack, PIKO)
+            near.proxy_port = port or near.proxy_port
+            near.start(config, f"--cluster.join={far.gossip}")
             listeners = []
             for endpoint in endpoints:
-                server = stack.enter_context(http.server.ThreadingHTTPServer(("127.0.0.1", 0), Service))
-                server.endpoint, server.behavior = endpoint, behavior
-                threading.Thread(target=server.serve_forever, daemon=True).start()
-                stack.callback(server.shutdown)
-                listeners.append(f"{endpoint}/127.0.0.1:{server.server_port}")
-            url = f"--connect.url=http://127.0.0.1:{far['upstream']}"
-            spawn(stack, "piko.log", PIKO, "agent", f"--endpoints={','.join(listeners)}", url)
+                service = stack.enter_context(Service(Recorder, endpoint=endpoint, behavior=behavior))
+                listeners.append(f"{endpoint}/{service.addr}")
+            far.agent(f"--endpoints={','.join(listeners)}")
 
             def are_routed() -> bool:
-                nodes = json.loads(send(near["admin"], "/status/cluster/nodes").body)
+                nodes = json.loads(send(near.admin_port, "/status/cluster/nodes").body)
                 return any(node["endpoints"] == len(endpoints) for node in nodes)
 
             wait_for("the endpoints at the other node", are_routed)
-            yield near["proxy"]
+            yield near.proxy_port
         except BaseException:
             print(Path("piko.log").read_text()[-4000:], file=sys.stderr)
             raise

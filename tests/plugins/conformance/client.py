@@ -6,7 +6,7 @@ import json
 import queue
 import re
 
-from harness import Node, equal
+from harness import PluginNode, equal
 
 from .services import BLOCK, streaming_service
 
@@ -20,7 +20,8 @@ class Client:
         self.last_failure = None
 
     def connect(self, source="127.0.0.1", port=None):
-        return contextlib.closing(http.client.HTTPConnection("127.0.0.1", port or self.node.proxy, 120, (source, 0)))
+        port = port or self.node.proxy_port
+        return contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, 120, (source, 0)))
 
     @contextlib.contextmanager
     def get(self, path, transform, headers=None, **options):
@@ -42,11 +43,11 @@ class Client:
         return failures
 
     def failure_causes(self):
-        text = self.node.send("/metrics", port=self.node.admin)[1]
+        text = self.node.send("/metrics", port=self.node.admin_port)[1]
         return dict(re.findall(r'(?m)^piko_plugin_failures_total\S*cause="(\w+)"\S* ([1-9]\d*)$', text))
 
     def metric(self, name):
-        text = self.node.send("/metrics", port=self.node.admin)[1]
+        text = self.node.send("/metrics", port=self.node.admin_port)[1]
         values = re.findall(rf"(?m)^piko_plugin_{name}\S* (\S+)$", text)
         assert values, f"no metric {name}"
         return sum(map(float, values))
@@ -81,6 +82,6 @@ class Client:
 @contextlib.contextmanager
 def start(component, port=None, timeout=None, **keys):
     with streaming_service() as service:
-        node = Node(port or service.server_port, path=str(component), timeout=timeout, **keys)
+        node = PluginNode(port or service.server_port, path=str(component), timeout=timeout, **keys)
         with node.running():
             yield Client(node, service)

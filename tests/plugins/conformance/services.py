@@ -1,22 +1,21 @@
 """The services behind the node."""
 
 import contextlib
-import http.server
 import queue
 import shutil
 import socket
 import subprocess
-import threading
 from pathlib import Path
 
 from testkit import free_port, wait_for
+from testkit.service import Handler, Service
 
 # 100 kB of server-sent events. Chunks end inside the multibyte characters, which have no case.
 EVENT = f"data: {'some text ' * 46}{'€' * 10}..\n\n".encode()
 BLOCK = EVENT * 200
 
 
-class Handler(http.server.BaseHTTPRequestHandler):
+class Streams(Handler):
     """`/blocks/N` repeats BLOCK, `/script` sends the chunks in the server's queue, and `/quiet` stalls."""
 
     protocol_version = "HTTP/1.1"
@@ -47,24 +46,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
         self.send_header("content-length", "0")
         self.end_headers()
 
-    def handle(self):
-        with contextlib.suppress(ConnectionError):
-            super().handle()
 
-    def log_message(self, *_):
-        pass
-
-
-@contextlib.contextmanager
 def streaming_service():
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.script = queue.SimpleQueue()
-        server.attempts = []
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        try:
-            yield server
-        finally:
-            server.shutdown()
+    return Service(Streams, script=queue.SimpleQueue(), attempts=[])
 
 
 @contextlib.contextmanager
