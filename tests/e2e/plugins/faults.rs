@@ -198,6 +198,25 @@ async fn changed_file_is_reloaded_and_an_invalid_one_rejected() {
 }
 
 #[tokio::test]
+async fn reload_fails_on_a_file_that_the_watcher_has_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("plugin.wasm");
+    std::fs::copy(component("chaos"), &file).unwrap();
+    let s = setup(json!([{ "name": "x", "path": &file }])).await;
+    std::fs::write(&file, b"not a component").unwrap();
+    eventually("the bad file is refused", || async { (s.plugin().await["state"] == "stale").then_some(()) })
+        .await;
+
+    s.node.program.signal("HUP");
+
+    eventually("the reload is refused", || async {
+        s.node.program.log().contains("nothing changed").then_some(())
+    })
+    .await;
+    assert_eq!(s.get("/", &[("x-piko-endpoint", "a")]).await.status, 200);
+}
+
+#[tokio::test]
 async fn reload_adds_the_first_plugin_and_rejects_an_invalid_one() {
     let s = setup(json!([])).await;
     assert_eq!(s.get("/", &[("x-piko-endpoint", "a")]).await.status, 200);

@@ -228,6 +228,7 @@ impl Host {
             if let Some(same) = before
                 && same.version.config == *config
                 && same.last_seen == last_seen
+                && !same.is_stale()
             {
                 methods.check(&same.version).map_err(refused)?;
                 slots.push(same.clone());

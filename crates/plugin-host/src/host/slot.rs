@@ -65,6 +65,12 @@ impl Slot {
         (has_changed && is_stable) || self.is_retry_due()
     }
 
+    /// Whether an earlier version still runs because the present files were refused. A reload must load such files
+    /// again, or it would report success for a plugin that the next start refuses.
+    pub(super) fn is_stale(&self) -> bool {
+        self.version.pool.is_some() && self.refused.is_some()
+    }
+
     /// Whether the first load is still pending.
     fn is_pending(&self) -> bool {
         self.version.pool.is_none() && self.refused.is_none()
