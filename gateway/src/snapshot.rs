@@ -22,7 +22,7 @@ pub(crate) type Current = Arc<ArcSwap<Snapshot>>;
 /// The configuration file and the dynamic document, compiled into what requests need.
 #[derive(Clone)]
 pub(crate) struct Snapshot {
-    /// The most recently loaded [`Overlay::config`]. Only its reloadable keys are in effect.
+    /// The most recently loaded [`Overlay::config`]. Its keys that need a restart may differ from those in effect.
     pub(crate) config: Arc<Config>,
     pub(crate) overlay: Arc<Overlay>,
     pub(crate) guards: Guards,

@@ -3,6 +3,10 @@
 //! Start with `builder.rs`, which spawns the agent's task (`running.rs`) and returns a [`Handle`] to it. The handle
 //! turns [`ListenOptions`] into a [`Registration`], or into a [`StreamListener`] that yields each [`Connection`]. It
 //! also subscribes to [`Events`]. Requests reach the program's own services through the `local` module.
+//!
+//! Dropping a [`StreamListener`] unregisters its endpoint, because nothing could accept its connections. Dropping a
+//! [`Registration`] does not, because its service still works. The agent shuts down gracefully once every handle,
+//! registration and listener is gone.
 
 #[cfg(feature = "axum")]
 mod axum;

@@ -91,7 +91,6 @@ struct Reporter {
 
 impl Reporter {
     async fn run(mut self, agent: Agent, shutdown: CancellationToken) {
-        // The program stops accepting connections when it shuts the agent down, and closes its own.
         self.error = agent.serve(shutdown, |event| self.report(event)).await.err();
     }
 

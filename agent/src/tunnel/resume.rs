@@ -1,5 +1,5 @@
 //! The task that gives a suspended tunnel or lane a new connection. A silent connection is kept until then, since it may
-//! recover first.
+//! recover first, unless a connection limit needs its place. The node usually closes its side soon after it suspends.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;

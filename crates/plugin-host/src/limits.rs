@@ -34,6 +34,8 @@ pub(crate) const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The wall-clock limit for a call with this CPU `timeout`, and for its wait for an instance. It is generous, so that
 /// only an overloaded plugin reaches it, not a healthy one on a busy machine.
+///
+/// A call is held to it only once it has used noticeable CPU time, and its waits for the host do not count.
 pub(crate) fn wall_timeout(timeout: Duration) -> Duration {
     10 * timeout + Duration::from_secs(2)
 }

@@ -19,10 +19,11 @@ pub struct TrustedProxies(Arc<Lists>);
 #[derive(Debug, Default)]
 struct Lists {
     trusted: Networks,
-    /// Loopback and the further entries of a list that has every default range. In any other list, the operator has
-    /// chosen all entries, so all of them vouch.
+    /// The proxies whose report of an address can pass an allow list. If the list includes every default range, those
+    /// are loopback and the entries that the operator has added. It is `None` for any other list, in which the operator
+    /// has chosen all entries, so all of them vouch.
     vouching: Option<Networks>,
-    /// It has all three ranges of RFC 1918, as the default and most copies of other proxies' defaults do.
+    /// Whether the list has all three ranges of RFC 1918, as the default and most copies of other proxies' defaults do.
     has_private_ranges: bool,
 }
 

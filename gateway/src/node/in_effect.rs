@@ -1,5 +1,5 @@
-//! The configuration that a reload puts into effect. It is the new file, except that the keys that need a restart keep
-//! the values that the node started with.
+//! A prediction of how a node behaves after a reload, for validation and warnings. It is the new file, except that the
+//! keys that need a restart keep the values that the node started with. The snapshot holds the new file unchanged.
 
 use piko_units::ConfigSpec as _;
 

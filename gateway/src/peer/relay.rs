@@ -257,7 +257,7 @@ impl Relay<'_> {
             Stop::Elsewhere => (FailurePoint::NotReached, Reason::REFUSED_STREAM),
             Stop::Reset(reason) if reason == tunnel_lost_reason() => (FailurePoint::TunnelLost, reason),
             Stop::Reset(reason) => (FailurePoint::Reset, reason),
-            Stop::Truncated => return Failed { point: FailurePoint::ResponseStarted, error: Ending::Done },
+            Stop::Truncated => return Failed { point: FailurePoint::Final, error: Ending::Done },
         };
         Failed { point, error: Ending::Reset(reason) }
     }

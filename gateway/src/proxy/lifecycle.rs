@@ -71,7 +71,7 @@ async fn forward(
 ) -> Result<()> {
     let mut request = Forward::new(gateway, session, ctx, admitted)?;
     loop {
-        let sent = if has_own_credentials(request.ctx, token) {
+        let sent = if needs_withdrawal_watch(request.ctx, token) {
             boxed(|| send_while_authorized(&mut request, token)).await.map_err(Failure::into_error)?
         } else {
             request.send().await
@@ -93,8 +93,9 @@ async fn forward(
     Ok(())
 }
 
-/// Whether the current attempt can lose its access while the client's token stays valid for its own tenant.
-fn has_own_credentials(ctx: &RequestContext, token: Option<&VerifiedToken>) -> bool {
+/// Whether a password, a certificate or a second tenant has admitted the current attempt. A reload can withdraw those
+/// while the client's token stays valid.
+fn needs_withdrawal_watch(ctx: &RequestContext, token: Option<&VerifiedToken>) -> bool {
     token.is_some_and(|token| other_tenant(ctx, token).is_some())
         || ctx.current.policy.as_ref().is_some_and(|state| !state.file_credentials().is_empty())
 }
@@ -109,7 +110,8 @@ fn other_tenant<'c>(ctx: &'c RequestContext, token: &VerifiedToken) -> Option<&'
     Some(tenant)
 }
 
-/// Sends an attempt that [`has_own_credentials`]. The outer error is their withdrawal, which no fallback may follow.
+/// Sends an attempt that [`needs_withdrawal_watch`]. The outer error means that its access was withdrawn, so no
+/// fallback may follow.
 async fn send_while_authorized(
     request: &mut Forward<'_>,
     token: Option<&VerifiedToken>,

@@ -94,7 +94,8 @@ pub(crate) struct Router {
 pub(crate) struct Criteria<'a> {
     /// Candidates that must not be selected again.
     pub excluded: &'a [Exclusion],
-    /// The request is idempotent and can be replayed, so it can probe an ejected upstream and be retried if that fails.
+    /// Whether the request is idempotent and has no body to stream. Such a request can always be sent again, so it may
+    /// probe an ejected upstream.
     pub repeatable: bool,
     /// The affinity key of a sticky client. It is set if the endpoint configures affinity, or if the client's
     /// connection has started a login that only one service knows about.

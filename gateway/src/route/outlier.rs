@@ -8,6 +8,8 @@
 //! ```
 //! A success only increments a counter and takes no lock. `successes` is the value of that counter, and failures are
 //! consecutive if it did not change between them.
+//!
+//! An agent's own health check ejects an upstream too. That bypasses this machine: see `Registration::report`.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -195,7 +195,7 @@ impl Router {
                     Some(probe) => return Some(probe),
                     None => &mut choices.fallback,
                 },
-                CandidateState::Leaving => continue,
+                CandidateState::NotAccepting => continue,
                 _ => &mut choices.fallback,
             };
             let target = target.clone();

@@ -37,8 +37,9 @@ pub(crate) enum FailurePoint {
     RemoteTunnelLost,
     /// The agent received the request and reset the stream before the response.
     Reset,
-    /// The response has started, and the client may have read some of it.
-    ResponseStarted,
+    /// No retry is allowed: the response has started, the wait for it has timed out, the client has failed, or no other
+    /// upstream could help.
+    Final,
 }
 
 impl FailurePoint {
@@ -92,7 +93,7 @@ pub(crate) fn may_retry(point: FailurePoint, request: RetryFacts) -> bool {
         | FailurePoint::RemoteTunnelLost
         | FailurePoint::Suspect
         | FailurePoint::ProbeFailed => request.idempotent && request.attempts < MAX_REPEATS,
-        FailurePoint::Reset | FailurePoint::ResponseStarted => false,
+        FailurePoint::Reset | FailurePoint::Final => false,
     };
     allowed && request.replayable
 }
@@ -113,7 +114,7 @@ mod tests {
             (FailurePoint::TunnelLost, true, false),
             (FailurePoint::RemoteTunnelLost, true, false),
             (FailurePoint::Reset, false, false),
-            (FailurePoint::ResponseStarted, false, false),
+            (FailurePoint::Final, false, false),
         ];
         for (point, idempotent, other) in table {
             let request = |idempotent| RetryFacts { idempotent, replayable: true, attempts: 1 };

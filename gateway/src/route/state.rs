@@ -17,8 +17,9 @@ pub(crate) enum CandidateState {
     Ejected,
     /// The tunnel or link has an overdue ping, so the candidate is used only if none is healthy.
     Suspect,
-    /// The agent or node is draining and accepts no new requests.
-    Leaving,
+    /// The connection takes no new requests, for example because it is retired or finishing. Its released name is
+    /// `leaving`, although a tunnel whose role is `Leaving` still takes them.
+    NotAccepting,
     /// The other node's agents are also connected to this node, which saves a hop.
     AlsoLocal,
     /// No link leads to the other node.
@@ -29,7 +30,7 @@ impl CandidateState {
     /// Returns the state of a local upstream.
     pub(crate) fn of(upstream: &Upstream) -> CandidateState {
         match upstream.status() {
-            _ if !upstream.target.accepts() => CandidateState::Leaving,
+            _ if !upstream.target.accepts() => CandidateState::NotAccepting,
             _ if upstream.target.is_suspect() => CandidateState::Suspect,
             UpstreamStatus::Healthy => CandidateState::Good,
             UpstreamStatus::HalfOpen => CandidateState::HalfOpen,
@@ -46,7 +47,7 @@ impl CandidateState {
             CandidateState::HalfOpen => "due",
             CandidateState::Ejected => "set_aside",
             CandidateState::Suspect => "doubted",
-            CandidateState::Leaving => "leaving",
+            CandidateState::NotAccepting => "leaving",
             CandidateState::AlsoLocal => "also_here",
             CandidateState::NoLink => "no_link",
         }

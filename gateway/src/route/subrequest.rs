@@ -169,8 +169,7 @@ impl Dispatch for Subrequest<'_> {
             upstream.record(Outcome::of(response.status(), class, &self.router.rules()));
             if let Some(code) = response.headers().get(headers::ERROR) {
                 let not_reached = matches!(class, Some(FailureClass::NotReached));
-                let point =
-                    if not_reached { FailurePoint::NotReached } else { FailurePoint::ResponseStarted };
+                let point = if not_reached { FailurePoint::NotReached } else { FailurePoint::Final };
                 let upstreams = self.router.remote_upstreams(&self.route, &self.attempts, &upstream);
                 self.attempts.readmit_relay(point, !self.body.is_empty(), upstreams);
                 return Err(Failed {
@@ -181,11 +180,11 @@ impl Dispatch for Subrequest<'_> {
 
             let (head, body) = response.into_parts();
             let body = read(body, self.max_body).await;
-            let body = body.map_err(|error| Failed { point: FailurePoint::ResponseStarted, error })?;
+            let body = body.map_err(|error| Failed { point: FailurePoint::Final, error })?;
             self.response = Some(Response::from_parts(head, body));
             return Ok(());
         }
-        Err(failed(FailurePoint::ResponseStarted, Failure::BadResponse))
+        Err(failed(FailurePoint::Final, Failure::BadResponse))
     }
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct ListenerOptions {
     pub(crate) claims: Option<Arc<ClaimSet>>,
     /// The round-trip time to a Go agent. Its tunnel session runs in memory, so that session's own time says nothing.
     pub(crate) yamux: Option<RoundTrip>,
-    /// This TCP upstream is a listener that is also registered for HTTP, and is counted there.
+    /// Whether this is the TCP route of a Go agent's listener that is also registered for HTTP, and is counted there.
     pub(crate) is_duplicate: bool,
 }
 

@@ -14,17 +14,17 @@
 //! and `reroutes` has the rules. A request's *way* is the endpoints that it has been at. `way` derives from them whose
 //! additions must be withheld from the present endpoint, and `target` withholds those in the query.
 //!
-//! `released` keeps the methods for callers that have no header log.
+//! `compat` keeps the methods of earlier releases, for callers that have no header log.
 
 mod authenticate;
 mod body;
 mod checkpoint;
+mod compat;
 mod local;
 mod observer;
 mod pass;
 mod plain;
 mod plugin_set;
-mod released;
 mod request;
 mod reroutes;
 mod response;

@@ -62,7 +62,7 @@ pub struct Exchange {
     pub(super) retry: Option<Retry>,
 }
 
-/// The header edits of a request whose caller keeps no log, because it uses the methods in `released`.
+/// The header edits of a request whose caller keeps no log, because it uses the methods in `compat`.
 pub(super) struct OwnLog {
     pub(super) client_headers: Arc<HeaderMap>,
     pub(super) edits: HeaderLog,

@@ -1,8 +1,8 @@
 //! The plugin host, which owns the current chain and swaps in new versions once they are loaded.
 //!
-//! Start at [`Host::take`], which loads a plugin list, and [`Host::watch`], which follows its files. Each plugin of the
-//! list has a `slot`. `auth_methods` checks a new version, `tick` and `unload` run the hooks of its lifetime, and
-//! `status` reports on it.
+//! Start at [`Host::take_with_methods`], which loads a plugin list, and [`Host::watch`], which follows its files. Each
+//! plugin of the list has a `slot`. `auth_methods` checks a new version, `tick` and `unload` run the hooks of its
+//! lifetime, and `status` reports on it.
 
 pub(crate) mod auth_methods;
 mod slot;

@@ -1,5 +1,5 @@
-//! The instance pool of one plugin version. An instance runs one call at a time, and is reused only after a clean
-//! return.
+//! The instance pool of one plugin version. An instance runs one call at a time, and is dropped after a trap or a
+//! cancellation.
 
 use std::future::poll_fn;
 use std::sync::Arc;

@@ -70,6 +70,7 @@ impl Method {
             (AuthMethodConfig { basic_auth: Some(_), .. }, None) => Method::Unloaded("basic_auth"),
             (AuthMethodConfig { client_cert: Some(_), .. }, None) => Method::Unloaded("client_cert"),
             (AuthMethodConfig { forward_auth: Some(_), .. }, None) => Method::Unloaded("forward_auth"),
+            // Validation requires exactly one method, so only `ips` is left. Without it, the list admits nobody.
             (AuthMethodConfig { ips, .. }, _) => {
                 Method::Ips(Networks::parse(ips.as_deref().unwrap_or_default())?)
             }

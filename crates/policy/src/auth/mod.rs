@@ -6,6 +6,14 @@
 //!
 //! `file_credential.rs` remembers a certificate or password, so that a reload can withdraw it. `session_claims.rs`
 //! decides which claims a login session keeps.
+//!
+//! A new method also needs edits that the compiler does not ask for:
+//!
+//! - `config/access.rs` has its key and validation, and `Method::new` needs an arm before the last one.
+//! - `simulate.rs` and the command `piko explain` list the methods' names.
+//! - The gateway's `config/weakened/` compares two settings of a method, to report a reload that admits more.
+//! - If it has a secret or a key file, the gateway's `dynamic/compile/digest.rs` and `inline_secrets.rs` of
+//!   `piko-config` must know it, and `file_credential.rs` must if its removal is to close open streams.
 
 pub(crate) mod basic;
 pub(crate) mod client_cert;

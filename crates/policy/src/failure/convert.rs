@@ -16,7 +16,7 @@ impl Failure {
     /// Classifies a Pingora error.
     pub fn of(error: &Error) -> Failure {
         if let ErrorType::CustomCode(code, _) = error.etype() {
-            // `LinkOverloaded` shares the released code of `TunnelOverloaded`, so only its message identifies it.
+            // `LinkOverloaded` keeps the code of `TunnelOverloaded` for compatibility, so only its message tells.
             if error
                 .context
                 .as_ref()

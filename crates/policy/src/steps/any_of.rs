@@ -129,7 +129,8 @@ impl AnyOf {
         }
     }
 
-    /// Records that the plugin is only one way into this endpoint. That lifts a guard, so the file must say so exactly.
+    /// Records that the plugin is only one of several methods here, so that a request may pass without its approval.
+    /// That weakens the plugin as a guard, so only an exactly matching entry of the configuration file can do it.
     fn offer(&self, plugin: &PluginMethod, cx: &mut Context<'_>, visit: &Visit) {
         if !self.enforce || !visit.is_exact || visit.is_dynamic {
             return;
@@ -142,8 +143,8 @@ impl AnyOf {
 
     /// Tries the methods in order. If none succeeds, denies the request with the most useful of their reasons.
     async fn authenticate(&self, cx: &mut Context<'_>, visit: &mut Visit) -> Result<(), Stop> {
-        // Only the token can permit a request that has escaped a denial. If it does not, the other methods are skipped,
-        // so that no auth service hears of the request.
+        // If a router has led the request here from an endpoint that denied its token, only that token can admit it.
+        // If it does not, the other methods are skipped, so that no auth service hears of the request.
         let needs_token = self.enforce && has_escaped_denial(cx) && !cx.request.token.permits(cx.destination);
         let mut denial = Denial::default();
         for (rule, method) in &self.methods {
@@ -183,7 +184,8 @@ impl AnyOf {
 
     /// Records that `method` has verified the client, along with its header edits and its credential.
     fn admit(&self, method: &Method, mut identity: Identity, cx: &mut Context<'_>, visit: &mut Visit) {
-        // A token is valid for some endpoints only, and external code decides on one path and method.
+        // `is_authenticated` skips this entry's methods after a reroute, so it must stay false for a method whose result
+        // depends on the endpoint, path or request method. A token lists endpoints, and external code sees all three.
         visit.is_authenticated = !method.is_external() && !matches!(method, Method::Token(_));
         // The tenant's own key has verified this token, so accepting it does not replace that key. The entry therefore
         // need not name the tenant.

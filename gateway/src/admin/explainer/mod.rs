@@ -161,7 +161,7 @@ impl Explainer {
         explanation.served = candidates.iter().any(|candidate| {
             !matches!(
                 candidate.state,
-                CandidateState::Leaving | CandidateState::NoLink | CandidateState::AlsoLocal
+                CandidateState::NotAccepting | CandidateState::NoLink | CandidateState::AlsoLocal
             )
         });
         explanation.candidates =

@@ -83,6 +83,8 @@ impl Scope {
     }
 
     /// Checks that the file allows a dynamic entry. The key of an error is relative to the entry.
+    ///
+    /// Paths and variables need no check here, because `Fragment::read` has refused all of them.
     pub(super) fn check_endpoint(&self, name: &str, entry: &EndpointConfig) -> Result<(), Invalid> {
         self.check_forward_auth(entry)?;
         plugin_methods::check_entry(name, entry, &self.file.plugins, EntrySource::Dynamic)?;

@@ -180,7 +180,8 @@ impl Attempt<'_> {
     }
 
     /// Completes when the tunnel is unresponsive and the request can move. A non-idempotent request stays even if none
-    /// of it was sent yet: a queued head cannot be withdrawn, so a peer that recovers would still read it.
+    /// of it was sent yet: a queued head cannot be withdrawn, and the node cannot tell whether it has arrived. An agent
+    /// discards canceled requests only from the backlog of an outage, and not one that its service has already begun.
     async fn fail_over(&self) {
         let request = self.session.req_header();
         let repeatable = self.ctx.repeatable;
@@ -202,11 +203,8 @@ impl Attempt<'_> {
         if self.counts_timeouts() {
             self.upstream.record(Outcome::Bad(Fault::Timeout));
         }
-        let point = if self.probe_timeout.is_some() {
-            FailurePoint::ProbeFailed
-        } else {
-            FailurePoint::ResponseStarted
-        };
+        let point =
+            if self.probe_timeout.is_some() { FailurePoint::ProbeFailed } else { FailurePoint::Final };
         AttemptError::Upstream(point, Failure::Timeout)
     }
 
@@ -230,7 +228,7 @@ impl Attempt<'_> {
                 Err(AttemptError::Declined(FailurePoint::ProbeFailed, response.into()))
             }
             _ if self.may_fall_back(&response) => {
-                Err(AttemptError::Declined(FailurePoint::ResponseStarted, response.into()))
+                Err(AttemptError::Declined(FailurePoint::Final, response.into()))
             }
             _ => Ok(response),
         }

@@ -31,7 +31,7 @@ impl From<StreamError> for AttemptError {
 impl AttemptError {
     /// Wraps a failure that no retry can fix.
     pub(super) fn fatal(failure: Failure) -> AttemptError {
-        AttemptError::Upstream(FailurePoint::ResponseStarted, failure)
+        AttemptError::Upstream(FailurePoint::Final, failure)
     }
 
     /// Wraps the error of a lifecycle phase.

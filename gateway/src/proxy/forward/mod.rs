@@ -2,6 +2,9 @@
 //!
 //! The request body and the response move independently, so neither direction waits for the other.
 //!
+//! Most broken connections are never seen here, because the tunnel resumes on a new one and its streams continue. Only
+//! idempotent requests move to another upstream meanwhile. Any other attempt fails only if the tunnel's session closes.
+//!
 //! Start at [`Forward::send`], which runs the retry loop of [`crate::route::dispatch`]. Each iteration takes these
 //! steps:
 //!
@@ -180,14 +183,11 @@ impl Forward<'_> {
     /// Records a failed attempt, and tells the retry loop how far the request got.
     fn failed(&mut self, error: AttemptError, span: Option<&mut Recording>) -> Failed<Box<Error>> {
         let failed = match error {
-            AttemptError::Client(error) => Failed { point: FailurePoint::ResponseStarted, error },
+            AttemptError::Client(error) => Failed { point: FailurePoint::Final, error },
             AttemptError::Declined(point, _) => Failed { point, error: Failure::Unreachable.into_error() },
             // A response that counts as started keeps the loop from trying another upstream of this endpoint.
             AttemptError::Rerouted => {
-                return Failed {
-                    point: FailurePoint::ResponseStarted,
-                    error: Failure::Internal.into_error(),
-                };
+                return Failed { point: FailurePoint::Final, error: Failure::Internal.into_error() };
             }
             AttemptError::Upstream(point, failure) => {
                 if let Some(span) = span {
@@ -212,8 +212,8 @@ impl Forward<'_> {
 
     /// Whether a fallback is left, and it is safe to go there.
     pub(super) fn can_fall_back(&self) -> bool {
-        let is_repeatable = self.idempotent || !self.maybe_processed;
-        let Some(saved) = self.ctx.current.checkpoints.next_fallback(is_repeatable) else { return false };
+        let is_safe_to_resend = self.idempotent || !self.maybe_processed;
+        let Some(saved) = self.ctx.current.checkpoints.next_fallback(is_safe_to_resend) else { return false };
         saved.body.replay().is_possible(self.body.is_replayable(), self.client.read_position())
     }
 
@@ -284,7 +284,8 @@ impl Forward<'_> {
                 return Err(error);
             }
             Err(error @ AttemptError::Upstream(FailurePoint::Refused, Failure::Unreachable)) => {
-                // For an idempotent request, the relaying node reports a new listener as a lost tunnel.
+                // A relaying node refuses a non-idempotent request whose listener was just replaced, so that node gets
+                // another try. It reports the same event as a lost tunnel if the request is idempotent.
                 if !idempotent && !attempt.has_alternative() {
                     attempt.ctx.current.upstreams.readmit_refusing_relay();
                 }

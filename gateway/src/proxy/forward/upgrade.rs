@@ -67,7 +67,7 @@ pub(crate) async fn run(
     };
 
     let Some((protocol, accept)) = accepted_protocol(attempt, upgrade, &upstream_response) else {
-        return Err(AttemptError::Declined(FailurePoint::ResponseStarted, upstream_response.into()));
+        return Err(AttemptError::Declined(FailurePoint::Final, upstream_response.into()));
     };
     let (parts, body) = upstream_response.into_parts();
     if unsent > 0 {

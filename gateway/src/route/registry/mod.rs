@@ -377,6 +377,7 @@ impl Registration {
         if healthy {
             info!(%endpoint, agent, "upstream recovered: health check passed");
         } else {
+            // In metrics and logs, `probe` means the agent's health check, and not a half-open probe.
             self.registry.ejections.with_label_values(&["probe"]).inc();
             warn!(%endpoint, agent, reason = "probe", "upstream ejected");
         }

@@ -25,7 +25,7 @@ pub(super) struct Checks<'a> {
     pub(super) tunnel: &'a Tunnel,
     pub(super) shared: &'a PortState,
     /// Whether the tunnel has a listener with the same ID.
-    pub(super) is_duplicate: bool,
+    pub(super) is_registered: bool,
     /// The endpoints that a dry run would have added.
     pub(super) planned_endpoints: usize,
 }
@@ -55,7 +55,7 @@ impl Checks<'_> {
         let Listen { endpoint, request, .. } = listen;
 
         let guard = self.guard(policy.as_deref(), id, &endpoint.by(protocol))?;
-        if self.is_duplicate {
+        if self.is_registered {
             return Err(("duplicate_listener", format!("listener {id} is already open")));
         }
         self.check_permitted(&endpoint)?;

@@ -64,7 +64,7 @@ impl Plan {
         listen: Message,
     ) -> Result<Vec<Message>, Refusal> {
         let &Listeners { tunnel, shared, .. } = listeners;
-        let checks = Checks { tunnel, shared, is_duplicate: false, planned_endpoints: self.endpoints };
+        let checks = Checks { tunnel, shared, is_registered: false, planned_endpoints: self.endpoints };
         let Accepted { route, request, policy, plugin_allowed, .. } = checks.decide(listen).await?;
         if !request.is_empty() {
             let token = tunnel.agent.grant.claims();

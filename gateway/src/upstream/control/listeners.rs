@@ -179,7 +179,7 @@ impl<'a> Listeners<'a> {
                 let checks = Checks {
                     tunnel: self.tunnel,
                     shared: self.shared,
-                    is_duplicate: self.open.contains_key(&id),
+                    is_registered: self.open.contains_key(&id),
                     planned_endpoints: 0,
                 };
                 let reply = match checks.decide(*message).await {

@@ -53,8 +53,8 @@ async fn suspension(tunnel: &Tunnel, connection: &Connection, shared: &PortState
     }
 }
 
-/// Closes the socket of a connection that has been suspended for [`RELEASE_AFTER`]. Its session stays, so that the
-/// agent can resume it.
+/// Closes the socket of a connection that has been suspended for [`RELEASE_AFTER`]. The link stays suspended, so the
+/// agent has all of `session_timeout` to resume it, and not just the short time that follows a reset.
 pub(super) async fn release_when_silent(
     connection: &Connection,
     agent: &Agent,
@@ -79,8 +79,9 @@ pub(super) async fn release_when_silent(
 /// so its socket has to stay open.
 fn may_outlive_token(agent: &Agent, shared: &PortState) -> bool {
     let end = (unix_time() + shared.options.tunnel.session_timeout).as_secs();
-    agent.grant.claims().is_some_and(|claims| claims.remaining().is_none())
-        && agent.token_expires_at().is_some_and(|at| at <= end)
+    // The claims set no deadline under `disable_disconnect_on_expiry`, although the token itself has an `exp`.
+    let survives_expiry = agent.grant.claims().is_some_and(|claims| claims.remaining().is_none());
+    survives_expiry && agent.token_expires_at().is_some_and(|at| at <= end)
 }
 
 /// Keeps counting the tunnel's buffers against the budget of all suspended tunnels, and closes those that the budget

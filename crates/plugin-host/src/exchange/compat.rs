@@ -1,4 +1,4 @@
-//! The released methods for a caller that has no [`HeaderLog`] and edits one header map itself. The exchange keeps a
+//! The older methods, for a caller that has no [`HeaderLog`] and edits one header map itself. The exchange keeps a
 //! log on its behalf.
 
 use std::sync::Arc;
