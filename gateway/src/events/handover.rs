@@ -14,7 +14,7 @@ use tracing::info;
 use url::form_urlencoded;
 
 use super::publisher::Events;
-use super::webhooks::Undelivered;
+use super::webhooks::{Undelivered, Webhooks};
 use crate::cluster::Table;
 use crate::peer::query;
 use crate::route::Links;
@@ -33,6 +33,19 @@ pub(crate) struct Handover {
     pub(crate) links_authenticated: bool,
 }
 
+/// Flushed events, which return to their webhooks unless a node accepts them. A handover may be canceled at the
+/// shutdown's deadline.
+struct KeepOnDrop<'a> {
+    webhooks: &'a Webhooks,
+    all: Vec<Undelivered>,
+}
+
+impl Drop for KeepOnDrop<'_> {
+    fn drop(&mut self) {
+        self.webhooks.keep(std::mem::take(&mut self.all));
+    }
+}
+
 impl Handover {
     /// Flushes the webhooks and hands over what remains. Call it before the node leaves the cluster.
     pub(crate) async fn run(&self) {
@@ -42,16 +55,16 @@ impl Handover {
         }
         // The oldest node publishes the next endpoint events, and so delivers all of them in order.
         nodes.sort_by_key(|node| (node.epoch, node.id.clone()));
-        let mut all = self.events.webhooks().flush().await;
+        let webhooks = self.events.webhooks();
+        let mut flushed = KeepOnDrop { webhooks, all: webhooks.flush().await };
         let send_all = async {
             for node in &nodes {
-                for undelivered in &mut all {
+                for undelivered in &mut flushed.all {
                     self.send(&node.id, undelivered).await;
                 }
             }
         };
         let _ = timeout(TIMEOUT, send_all).await;
-        self.events.webhooks().keep(all);
     }
 
     /// Removes the events that `node` accepts.

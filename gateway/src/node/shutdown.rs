@@ -9,8 +9,10 @@
 //!    HTTP/2 clients and peers get GOAWAY. In-flight requests have until the end of `grace_period`. Half a second
 //!    before that, WebSockets get close frame 1001 and TCP connections are half-closed. Whatever remains gets
 //!    503 or a reset. The peer port stays open while a Go agent cannot move.
-//! 5. Hand undelivered webhook events to another node, and leave the cluster.
-//! 6. Stop the admin port, last so that the shutdown can be observed.
+//! 5. Flush and unload the plugins, close the remaining tunnels, hand undelivered webhook events to another node, and
+//!    leave the cluster.
+//! 6. Stop the background tasks, which save the events that remain. This happens even if step 5 runs out of time.
+//! 7. Stop the admin port, last so that the shutdown can be observed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,6 +47,10 @@ const PLUGIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Extra time after the delay and grace period to leave the cluster, finish admin responses and abort tasks.
 const AFTER_GRACE: Duration = Duration::from_secs(8);
 
+/// The end of [`AFTER_GRACE`] that is reserved for the background tasks, which flush the webhooks for 2 s and then save
+/// the undelivered events. The timeouts of the earlier steps could otherwise use it all.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// The running components of a node.
 pub(crate) struct Parts {
     pub(crate) traffic: TrafficParts,
@@ -63,27 +69,35 @@ pub(crate) struct TrafficParts {
     pub(crate) handover: Handover,
 }
 
-/// Shuts the node down under an overall deadline. A task on a stalled worker cannot be aborted, and must not keep the
-/// process alive.
+/// Runs the sequence under an overall deadline, since a task on a stalled worker cannot be aborted and must not keep the
+/// process alive. `delay` is `shutdown_delay` and `grace` is `grace_period`.
 pub(crate) async fn within(parts: Parts, delay: Duration, grace: Duration) {
+    let Parts { traffic, cluster, admin, background } = parts;
     let total = delay + grace + AFTER_GRACE;
-    if tokio::time::timeout(total, run(parts, delay, grace)).await.is_err() {
-        error!(within = ?total, "shutdown timed out: abandoning remaining tasks");
+    let deadline = Instant::now() + total;
+
+    if timeout_at(deadline - SAVE_TIMEOUT, leave(traffic, &cluster, delay, grace)).await.is_err() {
+        warn!("shutting down: no time is left to leave the cluster in order");
+    }
+
+    let stop_rest = async {
+        background.stop().await;
+        admin.stop().await;
+    };
+    match timeout_at(deadline, stop_rest).await {
+        Ok(()) => info!("shut down"),
+        Err(_) => error!(within = ?total, "shutdown timed out: abandoning remaining tasks"),
     }
 }
 
-/// Runs the sequence. `delay` is `shutdown_delay` and `grace` is `grace_period`.
-async fn run(parts: Parts, delay: Duration, grace: Duration) {
-    let Parts { traffic, cluster, admin, background } = parts;
+/// Stops the traffic, and then leaves the cluster.
+async fn leave(traffic: TrafficParts, cluster: &Cluster, delay: Duration, grace: Duration) {
     let links = traffic.handover.links.clone();
     stop_traffic(traffic, delay, grace).await;
 
     info!("shutting down: leaving the cluster");
     tokio::join!(cluster.leave(LEAVE_TIMEOUT), goodbye::send(&links));
     cluster.shutdown().await;
-    background.stop().await;
-    admin.stop().await;
-    info!("shut down");
 }
 
 /// Runs the sequence up to the point at which the node can leave the cluster.

@@ -280,6 +280,35 @@ async fn rolling_restart_loses_no_event_while_the_receiver_is_down() {
     receiver.wait_for("agent.disconnected").await;
 }
 
+/// The handover and the farewell both wait for the frozen node, for longer than the shutdown may take.
+#[tokio::test]
+async fn events_are_saved_although_the_other_node_is_frozen() {
+    let receiver = Receiver::start(503).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("piko.yaml");
+    let data_dir = dir.path().join("data");
+    let webhook = json!({ "url": format!("http://{}/", receiver.addr), "secret": SECRET });
+    let config =
+        json!({ "events": { "webhooks": [webhook] }, "cluster": { "secret": SECRET }, "grace_period": "1s" });
+    std::fs::write(&file, config.to_string()).unwrap();
+    let config = format!("--config.path={}", file.display());
+    let mut node = Node::start(piko(), &[], &[&config, &format!("--data-dir={}", data_dir.display())]);
+    node.ready().await;
+    let other = Node::start(piko(), &[node.gossip], &[&config]);
+    other.ready().await;
+    let _agent = listen(&node, "shop");
+    let is_connected = |one: &Delivery| one.event()["type"] == "agent.connected";
+    let failed =
+        eventually("a failed attempt", || async { receiver.all().into_iter().find(is_connected) }).await;
+
+    other.program.signal("STOP");
+    node.program.signal("TERM");
+    assert!(node.program.ended("the node stops").await.success());
+
+    let saved = std::fs::read_to_string(data_dir.join("webhooks.json")).unwrap();
+    assert!(saved.contains(failed.header("webhook-id")), "{saved}");
+}
+
 #[tokio::test]
 async fn the_last_node_keeps_its_events_for_the_next_start_and_obeys_410() {
     let receiver = Receiver::start(503).await;
