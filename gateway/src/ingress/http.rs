@@ -169,9 +169,13 @@ impl Proxy {
         self.close_kept_alive.cancel();
     }
 
-    /// Stops as [`Proxy::stop`] does. Once `from` has completed, it also ends long-lived streams and long polls as soon
-    /// as only idle ones remain.
-    pub(crate) async fn stop_when_idle(self, grace: Duration, from: impl Future<Output = ()>) -> usize {
+    /// Stops as [`Proxy::stop`] does. Once `became_last` has completed, because no other node is ready, it also ends
+    /// long-lived streams and long polls as soon as only idle ones remain.
+    pub(crate) async fn stop_when_idle(
+        self,
+        grace: Duration,
+        became_last: impl Future<Output = ()>,
+    ) -> usize {
         let Parts { streams, close_websockets, .. } = self.parts.clone();
         let close_long_lived = async {
             streams.wait_until_idle().await;
@@ -180,7 +184,7 @@ impl Proxy {
             streams.abort_long_lived();
         };
         let close_idle = async {
-            from.await;
+            became_last.await;
             let ((), never) = tokio::join!(close_long_lived, streams.abandon_unanswered());
             never
         };

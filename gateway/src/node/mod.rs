@@ -84,6 +84,9 @@ pub struct Node {
 impl Node {
     /// Binds every port and starts gossip. The node is not ready yet: call [`Node::join`] next.
     ///
+    /// Without `cluster.join`, the node accepts clients and agents at once. With it, their ports refuse connections
+    /// until [`Node::join`] returns.
+    ///
     /// Several nodes may share `workers`. Request spans are sent to `traces`.
     ///
     /// # Errors

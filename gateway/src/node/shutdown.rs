@@ -7,7 +7,7 @@
 //!    because an agent with a long-lived stream stays until that ends. An agent that finds no other node stays too.
 //! 4. Stop accepting connections and requests: listeners close, HTTP/1 responses carry `Connection: close`, and
 //!    HTTP/2 clients and peers get GOAWAY. In-flight requests have until the end of `grace_period`. Half a second
-//!    before that, WebSockets get close frame 1001 and TCP connections are half-closed. Whatever remains gets
+//!    before that, WebSockets get close frame 1001, including those that carry TCP. Whatever remains gets
 //!    503 or a reset. The peer port stays open while a Go agent cannot move.
 //! 5. Flush and unload the plugins, close the remaining tunnels, hand undelivered webhook events to another node, and
 //!    leave the cluster.
@@ -109,7 +109,7 @@ pub(super) async fn stop_traffic(parts: TrafficParts, delay: Duration, grace: Du
 
     let deadline = Instant::now() + grace;
     let remaining = || deadline.saturating_duration_since(Instant::now());
-    // Held clients need the agents that are still connecting.
+    // A node that has just started alone holds its first clients, who need the agents that are still connecting.
     let _ = timeout_at(deadline, proxy.wait_for_held_clients()).await;
     let links = handover.links.clone();
     let is_alone = || async { readiness::of_others(&links).await == Readiness::NoneReady };

@@ -83,7 +83,8 @@ impl Gateway {
     }
 
     /// Runs `work` until it ends, or until the token or a credential that the policies accepted loses its access. The
-    /// outer error is that withdrawal. A request without a token ends with its tenant's tunnel.
+    /// outer error is that withdrawal. A request without a token is not watched for its tenant's deletion, which ends it
+    /// anyway by closing the tenant's tunnels.
     pub(super) async fn while_authorized(
         &self,
         token: Option<AdmittedToken<'_>>,

@@ -5,7 +5,7 @@
 //! | `early_request_filter` | Pingora | client address, request ID, head parsed once |
 //! | `request_filter` | Pingora | [`admit`] |
 //! | `proxy_upstream_filter` | Pingora | [`forward`], and [`admit`] again for each retry or fallback |
-//! | `upstream_request_filter` | [`forward`], per attempt | `Forwarded`, `X-Forwarded-*`, `headers.request` |
+//! | `upstream_request_filter` | [`forward`], per upstream | `Forwarded`, `X-Forwarded-*`, `headers.request` |
 //! | `response_filter` | [`forward`] | the node's headers, plugins, CORS, `headers.response`, affinity cookie |
 //! | `fail_to_proxy` | Pingora | local error response |
 //! | `logging` | Pingora | metrics, access log, trace, the plugins' `on-complete` |
@@ -52,7 +52,8 @@ async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
         // The steps and routes are skipped if they have already allowed this endpoint, path and method.
         request.run_policy().await?;
         // A plugin runs once if it matches any endpoint that the request has been at. The plugins pause whenever one of
-        // them makes a change that the policies must check.
+        // them makes a change that the policies must check. A retry or a fallback runs those after its checkpoint
+        // again.
         if request.run_plugins().await? == Progress::Done {
             // No reroute follows, so the endpoint that is authorized is the endpoint that is served.
             return Ok(request.authorize()?);

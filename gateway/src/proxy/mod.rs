@@ -1,6 +1,9 @@
 //! The request path on the node that the client reached. Start at [`lifecycle`], which implements Pingora's
 //! `ProxyHttp` and calls the other modules in order.
 //!
+//! An *endpoint attempt* is one admission and its forwarding. A plugin's retry or a fallback starts another one from a
+//! *checkpoint*, which was saved during admission. Within each, `route::dispatch` may try several upstreams.
+//!
 //! These modules do the work:
 //!
 //! - [`admission`] decides whether a request is served, and by which endpoint. Its result is in [`admitted`].

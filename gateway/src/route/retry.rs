@@ -1,7 +1,7 @@
 //! The retry policy.
 //!
 //! A request is retried only if that cannot duplicate its effects (RFC 9110, section 9.2.2), and only while its body is
-//! still buffered.
+//! still buffered. A plugin's `request.retry` does not pass through here, and may repeat any method.
 
 use crate::route::transport::{StreamError, StreamErrorKind};
 use http::HeaderMap;
@@ -25,7 +25,8 @@ pub(crate) enum FailurePoint {
     /// The remote side did not process the request (RFC 9113, section 8.7: `REFUSED_STREAM`, or a GOAWAY that excludes
     /// the stream).
     Refused,
-    /// The agent could not reach its service, so the service received nothing.
+    /// The agent could not reach its service, for example because that refused the connection. The service received
+    /// nothing.
     NotReached,
     /// The request was a half-open probe, and it failed.
     ProbeFailed,

@@ -25,9 +25,9 @@ pub trait Plugin: Sized + 'static {
     fn new(config: &Config) -> Result<Self>;
 
     /// Identifies the client as a method of `access.any_of`, unless an earlier method has allowed the request. It sees
-    /// the client's own headers and target, and may edit only headers, state and log fields. Its edits of headers apply
-    /// only if it allows the request. After an error, the client gets 503 unless another method allows the request.
-    /// Needs Piko 0.7.
+    /// the client's own headers and target, and may edit only the request's headers, state and log fields. Its edits of
+    /// headers apply only if it allows the request. After an error, the client gets 503 unless another method allows
+    /// the request. It needs Piko 0.7.
     fn on_authenticate(&self, request: &Request) -> Result<Authentication> {
         Ok(Authentication::skip())
     }
@@ -49,6 +49,9 @@ pub trait Plugin: Sized + 'static {
     }
 
     /// Handles the whole response body after [`ResponseVerdict::ReadBody`], or always if there is no `on_response`.
+    ///
+    /// Replace the body with [`ResponseHead::set_body`]. To edit a body as it streams, call
+    /// [`ResponseHead::transform_body`] in `on_response` instead.
     fn on_response_body(
         &self,
         request: &Request,
@@ -59,6 +62,9 @@ pub trait Plugin: Sized + 'static {
     }
 
     /// Observes the response body after [`ResponseVerdict::ObserveBody`], or always if there is no `on_response`.
+    ///
+    /// Replace the body with [`ResponseHead::set_body`]. To edit a body as it streams, call
+    /// [`ResponseHead::transform_body`] in `on_response` instead.
     /// It never delays the stream.
     fn on_response_chunk(&self, request: &Request, chunk: &[u8], end: bool) -> Result<()> {
         Ok(())

@@ -26,7 +26,7 @@
 //!
 //! Build for `wasm32-wasip2`, where the standard library's clocks, random numbers and `println!` work, or for
 //! `wasm32-unknown-unknown`. On other targets, such as under `cargo test`, the `mock` module replaces the node.
-//! `wit/plugin.wit` documents every limit.
+//! The contract documents every limit. It is `wit/0.2/plugin.wit` in Piko's repository.
 
 pub mod body;
 pub mod config;

@@ -111,6 +111,10 @@ impl Request<'_> {
     }
 
     /// Routes the request to another endpoint.
+    ///
+    /// It works only in `on_request`, `on_request_body` and `on_connect`. To retry at another endpoint, call
+    /// [`set_state`](Self::set_state) and [`retry`](Self::retry) in the response hook, and call this when the request
+    /// hook runs again.
     pub fn set_endpoint(&self, endpoint: &str) -> Result<(), EditError> {
         edit("set_endpoint", endpoint, self.0.set_endpoint(endpoint))
     }
@@ -140,7 +144,8 @@ impl Request<'_> {
     ///
     /// It works only in `on_response` and `on_response_body`, and in `on_local_response` for a missing, failed or
     /// overloaded upstream. The error is `TooLarge` if the node no longer has the whole body, and `Forbidden` after
-    /// four retries or if the request cannot be repeated. The response then stands.
+    /// four retries and fallbacks together, for a denial or a 101, for TCP, and while the node drains. The response
+    /// then stands.
     pub fn retry(&self, with_body: bool) -> Result<(), EditError> {
         edit("retry", "", self.0.retry(with_body))
     }

@@ -40,9 +40,11 @@ const HTTP1: &[u8] = b"http/1.1";
 
 /// A connection that is being opened.
 pub type Connecting = Pin<Box<dyn Future<Output = io::Result<BoxIo>> + Send>>;
-/// A function that opens a connection to a service. [`io::ErrorKind::ConnectionRefused`] means that the service takes
-/// no new work. The request was not sent, so its stream is reset with `REFUSED_STREAM` and the node retries elsewhere,
-/// whatever the method.
+/// A custom transport's function that opens a connection to a service.
+///
+/// From such a function, [`io::ErrorKind::ConnectionRefused`] means that the service takes no new work. The request was
+/// not sent, so its stream is reset with `REFUSED_STREAM` and the node retries elsewhere, whatever the method. A
+/// refused TCP or Unix connection gets 502 `service_refused` instead.
 pub type Connect = Arc<dyn Fn() -> Connecting + Send + Sync>;
 /// A function that opens a connection like [`Connect`], on behalf of the client with this address.
 pub type ConnectFor = Arc<dyn Fn(Option<SocketAddr>) -> Connecting + Send + Sync>;

@@ -7,6 +7,9 @@
 //!   the replay buffer a copy of large ones.
 //! - `transfer.rs` tracks the streams that carry much data, and `lane_demand.rs` decides whether they need another bulk
 //!   lane.
+//!
+//! Back-pressure itself is in `stream/receive.rs`, which releases window only as its reader asks for more, and in
+//! `stream/send.rs`, which waits for that window.
 
 pub(crate) mod bdp;
 pub(crate) mod frame_size;

@@ -1,4 +1,5 @@
-//! The policy of the listener that a request goes to, on this node or on another.
+//! The policy of the listener that a request goes to. This node applies it if the listener is local. Another node
+//! applies its own in `peer::last_hop`, and [`check_response`] converts that node's denial.
 
 use http::{HeaderMap, header};
 use piko_policy::{Distrust, Failure, ListenerGuard, Stop};

@@ -185,7 +185,8 @@ impl Forward<'_> {
         let failed = match error {
             AttemptError::Client(error) => Failed { point: FailurePoint::Final, error },
             AttemptError::Declined(point, _) => Failed { point, error: Failure::Unreachable.into_error() },
-            // A response that counts as started keeps the loop from trying another upstream of this endpoint.
+            // `Final` ends the loop over this endpoint's upstreams. The error is a placeholder, because the request goes
+            // on with a fallback or a plugin's retry.
             AttemptError::Rerouted => {
                 return Failed { point: FailurePoint::Final, error: Failure::Internal.into_error() };
             }
