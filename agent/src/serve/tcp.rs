@@ -9,7 +9,7 @@ use h2::server::SendResponse;
 use http::{HeaderMap, Request, StatusCode};
 use piko_service::client::connect::{self, ConnectFor};
 use piko_service::client::destinations::Destinations;
-use piko_service::client::error::{AgentFailure, NoResponse, classify_connect, reply};
+use piko_service::client::error::{AgentFailure, NoResponse, ReplyHeaders, classify_connect, reply};
 use piko_service::client::replicas::Replica;
 use piko_service::limits::CONNECT_TIMEOUT;
 use piko_service::relay::tcp;
@@ -80,12 +80,9 @@ pub(crate) async fn serve(
                     error = failure.row().code, "connection failed"
                 );
             }
-            counted.done(reply(
-                &mut respond,
-                request.method(),
-                (None, request.headers().get(headers::REQUEST_ID)),
-                failure,
-            ));
+            let request_id = request.headers().get(headers::REQUEST_ID);
+            let reply_headers = ReplyHeaders { grpc_content_type: None, request_id };
+            counted.done(reply(&mut respond, request.method(), reply_headers, failure));
             return;
         }
     };

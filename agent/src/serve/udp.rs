@@ -9,7 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use h2::server::SendResponse;
 use http::{Request, Response, StatusCode};
-use piko_service::client::error::{AgentFailure, classify_connect, reply};
+use piko_service::client::error::{AgentFailure, ReplyHeaders, classify_connect, reply};
 use piko_service::io::dns;
 use piko_service::relay::exchange::count;
 use piko_telemetry::access_line;
@@ -46,7 +46,8 @@ pub(crate) async fn serve(
         Ok(socket) => socket,
         Err(failure) => {
             service.log_failure(failure, &service.addr);
-            return counted.done(reply(&mut respond, &head.method, (None, request_id), failure));
+            let reply_headers = ReplyHeaders { grpc_content_type: None, request_id };
+            return counted.done(reply(&mut respond, &head.method, reply_headers, failure));
         }
     };
 

@@ -391,6 +391,7 @@ fn is_within(host: &str, domain: &str) -> bool {
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use http::Request;
+    use piko_service::client::request::StreamState;
 
     use super::*;
 
@@ -410,7 +411,7 @@ mod tests {
     fn head(path: &str, headers: &[(&str, &str)]) -> ServiceRequest {
         let request = Request::builder().uri(format!("http://shop.example{path}"));
         let request = headers.iter().fold(request, |r, (name, value)| r.header(*name, *value));
-        ServiceRequest::parse(request.body(()).unwrap().into_parts().0, true).unwrap()
+        ServiceRequest::parse(request.body(()).unwrap().into_parts().0, StreamState::Ended).unwrap()
     }
 
     fn cookie(responses: &ResponseRewriter, value: &str) -> HeaderValue {

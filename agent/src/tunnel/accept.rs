@@ -8,7 +8,7 @@ use h2::Reason;
 use h2::server::SendResponse;
 use http::{Method, Request};
 use piko_service::client::connect;
-use piko_service::client::error::{AgentFailure, reply_with};
+use piko_service::client::error::{AgentFailure, ReplyHeaders, reply_with};
 use piko_service::limits::MAX_ACTIVE_STREAMS;
 use piko_service::relay::tcp::is_udp_flow;
 use piko_tunnel::boxed::boxed;
@@ -224,7 +224,10 @@ fn refuse(
     failure: AgentFailure,
 ) {
     let counted = service.count(request.method());
-    let about = (grpc::content_type(request.headers()), request.headers().get(headers::REQUEST_ID));
+    let reply_headers = ReplyHeaders {
+        grpc_content_type: grpc::content_type(request.headers()),
+        request_id: request.headers().get(headers::REQUEST_ID),
+    };
     let row = failure.row();
     let message = match (service.target.protocol(), failure) {
         (_, AgentFailure::NoBackend) => "endpoint is closed; the agent's log has the reason",
@@ -232,5 +235,5 @@ fn refuse(
         (Protocol::Tcp, AgentFailure::NotTcp) => "endpoint serves TCP connections, not UDP datagrams",
         _ => row.message,
     };
-    counted.done(reply_with(&mut respond, request.method(), about, Row { message, ..row }));
+    counted.done(reply_with(&mut respond, request.method(), reply_headers, Row { message, ..row }));
 }

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::client::body::Body;
 use crate::client::h1::H1Connection;
-use crate::client::request::{ServiceRequest, expects_body};
+use crate::client::request::{ServiceRequest, StreamState, expects_body};
 
 /// The maximum body size, in bytes.
 const MAX_BODY: usize = 4096;
@@ -35,7 +35,8 @@ pub fn service_request(input: &[u8]) {
     };
     let body = Bytes::copy_from_slice(&body[..body.len().min(MAX_BODY)]);
     let Some((request, ended)) = request(head) else { return };
-    let Ok(head) = ServiceRequest::parse(request.into_parts().0, ended) else { return };
+    let stream = if ended { StreamState::Ended } else { StreamState::Open };
+    let Ok(head) = ServiceRequest::parse(request.into_parts().0, stream) else { return };
 
     let declares_zero =
         head.framing == Framing::Absent && head.upgrade.is_none() && expects_body(&head.method);

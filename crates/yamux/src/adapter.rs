@@ -7,9 +7,9 @@ use h2::Reason;
 use h2::server::SendResponse;
 use http::{Method, Request};
 use piko_service::client::connect::Connect;
-use piko_service::client::error::{AgentFailure, NoResponse, classify_connect, reply};
+use piko_service::client::error::{AgentFailure, NoResponse, ReplyHeaders, classify_connect, reply};
 use piko_service::client::pool::{IdleLimits, Pool};
-use piko_service::client::request::ServiceRequest;
+use piko_service::client::request::{ServiceRequest, StreamState};
 use piko_service::limits::{CONNECT_TIMEOUT, MAX_ACTIVE_STREAMS};
 use piko_service::relay::{RequestContext, plain, tcp, upgrade};
 use piko_tunnel::Windows;
@@ -60,7 +60,9 @@ impl Adapter {
                 // The agent has received nothing, so the node may retry.
                 Err(NoResponse::Failed(AgentFailure::Refused)) => respond.send_reset(Reason::REFUSED_STREAM),
                 Err(NoResponse::Failed(failure)) => {
-                    reply(&mut respond, &method, (grpc.as_ref(), request_id.as_ref()), failure);
+                    let reply_headers =
+                        ReplyHeaders { grpc_content_type: grpc.as_ref(), request_id: request_id.as_ref() };
+                    reply(&mut respond, &method, reply_headers, failure);
                 }
             }
         }));
@@ -72,7 +74,7 @@ impl Adapter {
         respond: &mut SendResponse<Bytes>,
     ) -> Result<(), NoResponse> {
         let (parts, stream) = request.into_parts();
-        let mut head = Box::new(ServiceRequest::parse(parts, stream.is_end_stream())?);
+        let mut head = Box::new(ServiceRequest::parse(parts, StreamState::of(&stream))?);
         // On a persistent connection, Go's HTTP server discards and closes the request body when the response starts.
         // A handler then loses the rest, and the agent's reverse proxy may abort the response.
         head.close_if_has_body();

@@ -13,9 +13,9 @@ use bytes::Bytes;
 use h2::Reason;
 use h2::server::SendResponse;
 use http::{HeaderMap, Request, StatusCode, header};
-use piko_service::client::error::{AgentFailure, NoResponse, reply_with};
+use piko_service::client::error::{AgentFailure, NoResponse, ReplyHeaders, reply_with};
 use piko_service::client::pool::Pool;
-use piko_service::client::request::ServiceRequest;
+use piko_service::client::request::{ServiceRequest, StreamState};
 use piko_service::relay::exchange::ResponseSummary;
 use piko_service::relay::{plain, upgrade};
 use piko_tunnel::boxed::boxed;
@@ -92,7 +92,7 @@ pub(crate) async fn serve(
     let mut unauthorized = !service.authorize(&mut parts.headers);
     // The head is boxed, or every future on the way to the service would store and copy it.
     let mut head =
-        ServiceRequest::parse(parts, stream.is_end_stream()).map(Box::new).map_err(AgentFailure::from);
+        ServiceRequest::parse(parts, StreamState::of(&stream)).map(Box::new).map_err(AgentFailure::from);
 
     // If a path rule matches, its backend takes the listener's place, and may have guards of its own.
     let selected = head.as_ref().map_or(Ok(None), |head| service.backend(head));
@@ -146,7 +146,9 @@ pub(crate) async fn serve(
     // Relay the request, unless a guard has rejected it.
     let served = match head {
         _ if is_denied => {
-            Ok(reply_with(&mut respond, &method, (grpc.as_ref(), request_id.as_ref()), ACCESS_DENIED).into())
+            let reply_headers =
+                ReplyHeaders { grpc_content_type: grpc.as_ref(), request_id: request_id.as_ref() };
+            Ok(reply_with(&mut respond, &method, reply_headers, ACCESS_DENIED).into())
         }
         _ if unauthorized => Ok(basic_auth::challenge(&mut respond, &method, request_id.as_ref()).into()),
         Err(failure) => Err(failure.into()),
@@ -198,8 +200,9 @@ pub(crate) async fn serve(
                 recording.set_hint(row.hint);
                 Box::pin(recording.record_unread()).await;
             }
-            let about = (grpc.as_ref(), request_id.as_ref());
-            (reply_with(&mut respond, &method, about, row).into(), Some(failure))
+            let reply_headers =
+                ReplyHeaders { grpc_content_type: grpc.as_ref(), request_id: request_id.as_ref() };
+            (reply_with(&mut respond, &method, reply_headers, row).into(), Some(failure))
         }
         Err(NoResponse::ClientGone) => (CLIENT_GONE.into(), None),
     };

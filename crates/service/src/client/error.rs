@@ -124,27 +124,33 @@ pub(crate) fn is_http2(bytes: &[u8]) -> bool {
     matches!(bytes, [0, _, _, 4, 0, 0, 0, 0, 0, ..])
 }
 
+/// The headers of a request that shape its error response.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ReplyHeaders<'a> {
+    /// The content type of a gRPC request, which gets its error in gRPC's format. It is `None` for any other request.
+    pub grpc_content_type: Option<&'a HeaderValue>,
+    /// The request ID, which a JSON response includes so that the client can report it.
+    pub request_id: Option<&'a HeaderValue>,
+}
+
 /// Sends an error response, and returns its status. A response to HEAD has no body (RFC 9110, section 9.3.2).
-///
-/// `about` holds two of the request's headers: its content type if it is a gRPC request, and its request ID, which the
-/// response includes so that the client can report it.
 pub fn reply(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
-    about: (Option<&HeaderValue>, Option<&HeaderValue>),
+    reply_headers: ReplyHeaders<'_>,
     failure: AgentFailure,
 ) -> StatusCode {
-    reply_with(respond, method, about, failure.row())
+    reply_with(respond, method, reply_headers, failure.row())
 }
 
 /// Sends an error response like [`reply`], from a row with a more specific message.
 pub fn reply_with(
     respond: &mut SendResponse<Bytes>,
     method: &Method,
-    (grpc, request_id): (Option<&HeaderValue>, Option<&HeaderValue>),
+    ReplyHeaders { grpc_content_type, request_id }: ReplyHeaders<'_>,
     row: Row,
 ) -> StatusCode {
-    if let Some(content_type) = grpc {
+    if let Some(content_type) = grpc_content_type {
         let response = grpc::error_response(content_type, grpc::Code::of(row.status), row.message, row.code);
         // The stream may already be reset.
         let _ = respond.send_response(response, true);
@@ -188,7 +194,7 @@ mod tests {
         let mut server = h2::server::handshake(server).await?;
         tokio::spawn(async move {
             while let Some(Ok((_, mut respond))) = server.accept().await {
-                reply(&mut respond, &Method::GET, (None, None), AgentFailure::Draining);
+                reply(&mut respond, &Method::GET, ReplyHeaders::default(), AgentFailure::Draining);
             }
         });
         assert_eq!(response.await?.headers()[header::RETRY_AFTER], "1");

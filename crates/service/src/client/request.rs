@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, HeaderValue, Method, Request, Uri, Version, header, request};
+use piko_tunnel::stream::receive::Receiver;
 use piko_tunnel::stream::timeout;
 use piko_tunnel::stream::timeout::ResponseTimeout;
 use piko_wire::framing::{self, BadFraming, Framing};
@@ -69,6 +70,22 @@ impl ClientId {
     }
 }
 
+/// The state of a request's stream after its head.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StreamState {
+    /// Data or trailers may follow.
+    Open,
+    /// The HEADERS frame carried END_STREAM, so the request has no body.
+    Ended,
+}
+
+impl StreamState {
+    /// Returns the state of a stream from which nothing has been read.
+    pub fn of(stream: &Receiver) -> StreamState {
+        if stream.is_end_stream() { StreamState::Ended } else { StreamState::Open }
+    }
+}
+
 impl ServiceRequest {
     /// Returns the timeout for the response head. A gRPC deadline is left to the node, which resets the stream; a
     /// timeout response from the agent would blame the service for the client's deadline.
@@ -79,8 +96,8 @@ impl ServiceRequest {
         }
     }
 
-    /// Parses the head of a request from a tunnel. `ended` means that its HEADERS frame carried END_STREAM.
-    pub fn parse(parts: request::Parts, ended: bool) -> Result<ServiceRequest, BadFraming> {
+    /// Parses the head of a request from a tunnel.
+    pub fn parse(parts: request::Parts, stream: StreamState) -> Result<ServiceRequest, BadFraming> {
         let request::Parts { method, uri, mut headers, .. } = parts;
         // Every request has this header. Without it, most have nothing left to strip.
         headers.remove(headers::LISTENER);
@@ -95,7 +112,7 @@ impl ServiceRequest {
         }
         let framing = match &upgrade {
             Some(protocols) => framing::of_tunnelled_upgrade(protocols, &headers)?,
-            None if ended => framing::of_ended_stream(&headers)?,
+            None if stream == StreamState::Ended => framing::of_ended_stream(&headers)?,
             None => framing::of_open_stream(&headers)?,
         };
         let trailers = if framing == Framing::Open { headers::announced_trailers(&headers) } else { None };
@@ -306,14 +323,15 @@ pub fn expects_body(method: &Method) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
+    use super::StreamState::{Ended, Open};
     use super::*;
 
-    fn written(method: &str, headers: &[(&str, &str)], ended: bool) -> Result<String, BadFraming> {
+    fn written(method: &str, headers: &[(&str, &str)], stream: StreamState) -> Result<String, BadFraming> {
         let mut request = Request::builder().method(method).uri("http://me.example/a?b");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, ended)?;
+        let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, stream)?;
         let head = encode(&head);
         let (line, headers) = head.split_once("HTTP/1.1\r\n").unwrap();
         let mut headers: Vec<_> = headers.strip_suffix("\r\n\r\n").unwrap().lines().collect();
@@ -340,14 +358,14 @@ mod tests {
         ];
         for method in ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH", "TRACE", "BREW"] {
             let line = format!("{method} /a?b ");
-            let is = |headers: &[(&str, &str)], ended| written(method, headers, ended).unwrap();
+            let is = |headers: &[(&str, &str)], stream| written(method, headers, stream).unwrap();
             let empty = if ["POST", "PUT", "PATCH"].contains(&method) { "Content-Length: 0 | " } else { "" };
-            assert_eq!(is(&[], true), line.clone() + empty + "Host: me.example");
-            assert_eq!(is(&original, false), line.clone() + "Content-Length: 3 | Host: me.example");
-            assert_eq!(is(&original[2..], false), {
+            assert_eq!(is(&[], Ended), line.clone() + empty + "Host: me.example");
+            assert_eq!(is(&original, Open), line.clone() + "Content-Length: 3 | Host: me.example");
+            assert_eq!(is(&original[2..], Open), {
                 line.clone() + "Host: me.example | Trailer: x | Transfer-Encoding: chunked"
             });
-            assert_eq!(written(method, &[("content-length", "3")], true), Err(BadFraming::Length));
+            assert_eq!(written(method, &[("content-length", "3")], Ended), Err(BadFraming::Length));
         }
     }
 
@@ -355,7 +373,7 @@ mod tests {
     fn request_without_an_authority_has_one_host() {
         let request =
             Request::builder().uri("/a").header("host", "me.example").header("host", "other.example");
-        let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, true).unwrap();
+        let head = ServiceRequest::parse(request.body(()).unwrap().into_parts().0, Ended).unwrap();
         assert_eq!(encode(&head), "GET /a HTTP/1.1\r\nHost: me.example\r\n\r\n");
     }
 
@@ -364,7 +382,7 @@ mod tests {
     fn path_is_never_empty() {
         for target in ["/#x", "http://me.example#x", "http://me.example?a"] {
             let request = Request::builder().uri(target).body(()).unwrap();
-            let head = ServiceRequest::parse(request.into_parts().0, true).unwrap();
+            let head = ServiceRequest::parse(request.into_parts().0, Ended).unwrap();
             assert!(encode(&head).starts_with("GET /"), "{target}: {:?}", encode(&head));
         }
     }
@@ -373,17 +391,17 @@ mod tests {
     fn upgrade_carries_only_the_body_that_the_node_announced() {
         let upgrade = ("x-piko-upgrade", "websocket");
         assert_eq!(
-            written("GET", &[upgrade, ("connection", "close")], false).unwrap(),
+            written("GET", &[upgrade, ("connection", "close")], Open).unwrap(),
             "GET /a?b Connection: Upgrade | Host: me.example | Upgrade: websocket"
         );
         assert_eq!(
-            written("GET", &[upgrade, ("content-length", "30")], false),
+            written("GET", &[upgrade, ("content-length", "30")], Open),
             Err(BadFraming::UpgradeWithBody)
         );
         let announced = ("x-piko-upgrade-body", "30");
-        assert_eq!(written("GET", &[upgrade, announced], false), Err(BadFraming::UpgradeWithBody));
+        assert_eq!(written("GET", &[upgrade, announced], Open), Err(BadFraming::UpgradeWithBody));
         assert_eq!(
-            written("POST", &[("x-piko-upgrade", "tcp"), announced], false).unwrap(),
+            written("POST", &[("x-piko-upgrade", "tcp"), announced], Open).unwrap(),
             "POST /a?b Connection: Upgrade | Content-Length: 30 | Host: me.example | Upgrade: tcp"
         );
     }
@@ -392,7 +410,7 @@ mod tests {
     fn only_permitted_upgrades_are_requested() {
         let requested = |protocols: &str, permitted: &[&str]| {
             let request = Request::builder().header("x-piko-upgrade", protocols).body(()).unwrap();
-            let mut head = ServiceRequest::parse(request.into_parts().0, false).unwrap();
+            let mut head = ServiceRequest::parse(request.into_parts().0, Open).unwrap();
             head.permit_upgrades(&permitted.iter().map(ToString::to_string).collect::<Vec<_>>());
             head.upgrade.map(|allowed| allowed.to_str().unwrap().to_owned())
         };
@@ -411,7 +429,8 @@ mod tests {
                 request = request.header("x-piko-upgrade", "websocket");
             }
             let parts = request.body(()).unwrap().into_parts().0;
-            ServiceRequest::parse(parts, length == "0").unwrap().is_retryable()
+            let stream = if length == "0" { Ended } else { Open };
+            ServiceRequest::parse(parts, stream).unwrap().is_retryable()
         };
         for method in ["GET", "HEAD", "PUT", "DELETE", "OPTIONS", "TRACE"] {
             assert!(is_retryable(method, "0", false), "{method}");

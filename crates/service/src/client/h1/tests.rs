@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, Bu
 
 use super::*;
 use crate::client::error::classify_body;
+use crate::client::request::StreamState;
 
 /// A service that fails every write. Its response becomes readable after the first one.
 struct RejectingService {
@@ -63,7 +64,7 @@ async fn post(
     body: Body,
 ) -> Result<ResponseHead, ExchangeError> {
     let request = Request::post("/").header(header.0, header.1).body(()).unwrap();
-    let request = ServiceRequest::parse(request.into_parts().0, false).unwrap();
+    let request = ServiceRequest::parse(request.into_parts().0, StreamState::Open).unwrap();
     conn.exchange((&request, &Authority::from_static("service")), body, &|_, _| {}).await
 }
 
