@@ -15,7 +15,7 @@ use piko_tunnel::session::bulk_lanes::BulkLanes;
 use piko_tunnel::session::node::{self, Opener};
 use piko_tunnel::stream::body::RecvBody;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
-use piko_tunnel::stream::send::Sender;
+use piko_tunnel::stream::send::{ChunkPosition, Sender};
 use piko_tunnel::{SessionError, Settings, TunnelConfig};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -126,7 +126,7 @@ async fn transfer(
     let mut left = sent.clone();
     let expected = trailers.clone();
     tokio::spawn(async move {
-        sender.data(sent, trailers.is_none()).await?;
+        sender.data(sent, ChunkPosition::last_if(trailers.is_none())).await?;
         trailers.map_or(Ok(()), |trailers| sender.trailers(trailers))
     });
     while let Some(chunk) = receiver.data().await.transpose()? {
@@ -212,7 +212,7 @@ async fn an_upload_times_out_for_its_client_but_not_for_the_line() {
         let reading = tokio::spawn(async move {
             progress.within(Some(10 * SECOND), http_body_util::BodyExt::collect(body)).await.is_some()
         });
-        sender.data(vec![0; sent].into(), false).await.unwrap();
+        sender.data(vec![0; sent].into(), ChunkPosition::NotLast).await.unwrap();
         sleep(SECOND).await;
         line.interrupt();
         sleep(60 * SECOND).await;
@@ -333,7 +333,7 @@ async fn old_data_does_not_satisfy_a_probe() {
     let mut tunnel = Tunnel::open(&line).await;
     let [_up, (mut sender, mut receiver)] = tunnel.stream(None).await;
     let state = tunnel.opener.windows().line();
-    sender.data(Bytes::from_static(b"old"), false).await.unwrap();
+    sender.data(Bytes::from_static(b"old"), ChunkPosition::NotLast).await.unwrap();
     state.send(Event::Probe(SECOND));
     receiver.data().await.unwrap().unwrap();
     line.interrupt();

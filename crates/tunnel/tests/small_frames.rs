@@ -11,7 +11,7 @@ use piko_test_support::http2::{DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, 
 use piko_tunnel::handshake::CONTROL_PATH;
 use piko_tunnel::session::agent::{AgentSession, Incoming};
 use piko_tunnel::session::node;
-use piko_tunnel::stream::send::Sender;
+use piko_tunnel::stream::send::{ChunkPosition, Sender};
 use piko_tunnel::{Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex, split};
 use tokio::sync::mpsc;
@@ -115,7 +115,7 @@ async fn an_interactive_stream_is_read_byte_by_byte_and_never_evicted() {
     let noise = tokio::spawn(async move {
         let chunk = Bytes::from(vec![0; 64 << 10]);
         let mut noise = Sender::unmetered(noise);
-        while noise.data(chunk.clone(), false).await.is_ok() {
+        while noise.data(chunk.clone(), ChunkPosition::NotLast).await.is_ok() {
             sleep(Duration::from_millis(1)).await;
         }
     });

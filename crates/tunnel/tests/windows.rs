@@ -15,7 +15,7 @@ use piko_tunnel::session::agent::{AgentSession, Incoming};
 use piko_tunnel::session::node;
 use piko_tunnel::session::node::Opener;
 use piko_tunnel::stream::receive::{ReceiveError, Receiver};
-use piko_tunnel::stream::send::Sender;
+use piko_tunnel::stream::send::{ChunkPosition, Sender};
 use piko_tunnel::{Settings, TunnelConfig, limits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::sync::mpsc;
@@ -70,7 +70,7 @@ async fn send_all(mut stream: Sender, mut bytes: usize) -> usize {
     while bytes > 0 {
         let chunk = chunk.slice(..chunk.len().min(bytes));
         let len = chunk.len();
-        if stream.data(chunk, bytes == len).await.is_err() {
+        if stream.data(chunk, ChunkPosition::last_if(bytes == len)).await.is_err() {
             break;
         }
         bytes -= len;

@@ -7,6 +7,7 @@ use piko_plugin_host::SendError;
 use piko_tunnel::limits::MAX_INFORMATIONAL;
 use piko_tunnel::stream::classify::FailureClass;
 use piko_tunnel::stream::receive::Receiver;
+use piko_tunnel::stream::send::ChunkPosition;
 use piko_wire::{EndpointKey, Protocol, RouteId, headers};
 
 use super::dispatch::{Attempts, Dispatch, Failed, dispatch};
@@ -158,7 +159,7 @@ impl Dispatch for Subrequest<'_> {
             transport.send_request(sender, head, self.body.is_empty()).map_err(lost)?;
         if !self.body.is_empty() {
             // If the upstream stopped reading, its response reports the cause.
-            let _ = stream.data(self.body.clone(), true).await;
+            let _ = stream.data(self.body.clone(), ChunkPosition::Last).await;
         }
 
         for _ in 0..=MAX_INFORMATIONAL {

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use super::message::Message;
 use crate::SessionError;
 use crate::limits::{CONTROL_WRITE_TIMEOUT, MAX_CONTROL_LINE};
-use crate::stream::send::{SendError, Sender};
+use crate::stream::send::{ChunkPosition, SendError, Sender};
 
 /// Both directions of the control stream.
 pub struct ControlStream {
@@ -60,7 +60,7 @@ impl ControlSender {
     pub async fn send(&mut self, message: &Message) -> Result<(), SessionError> {
         let mut line = serde_json::to_vec(message).map_err(SessionError::ControlMalformed)?;
         line.push(b'\n');
-        match timeout(CONTROL_WRITE_TIMEOUT, self.0.data(line.into(), false)).await {
+        match timeout(CONTROL_WRITE_TIMEOUT, self.0.data(line.into(), ChunkPosition::NotLast)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(SendError::Ended(e))) => Err(e.into()),
             Ok(Err(SendError::Closed)) => Err(SessionError::Closed),

@@ -131,12 +131,14 @@ pub fn mark_if_subscription(method: &Method, response: &HeaderMap) {
 
 /// Records that the current task's stream has got window for `bytes`.
 pub(crate) fn record_sent(bytes: usize) {
-    record(Half::Send, bytes, false);
+    let has_backlog = false;
+    record(Half::Send, bytes, has_backlog);
 }
 
 /// Records that the current task's stream has data to send, but has to wait.
 pub(crate) fn record_send_blocked() {
-    record(Half::Send, 0, true);
+    let has_backlog = true;
+    record(Half::Send, 0, has_backlog);
 }
 
 /// Records a read of the current task's stream. The bytes wait to be passed on until the next read.

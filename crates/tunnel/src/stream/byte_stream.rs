@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::receive::{ReceiveError, Receiver};
-use super::send::{SendError, Sender};
+use super::send::{ChunkPosition, SendError, Sender};
 use crate::shutdown::activity;
 
 /// An h2 stream read and written as bytes. It supports half-close: shutting down the write side sends END_STREAM, and
@@ -81,7 +81,7 @@ impl AsyncWrite for TunnelStream {
         }
         let mut send = self.send.lock();
         let granted = ready!(send.poll_window(cx, data.len()))?;
-        send.queue(Bytes::copy_from_slice(&data[..granted]), false)?;
+        send.queue(Bytes::copy_from_slice(&data[..granted]), ChunkPosition::NotLast)?;
         Poll::Ready(Ok(granted))
     }
 

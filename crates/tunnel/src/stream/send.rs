@@ -20,6 +20,22 @@ use crate::flow::windows::Windows;
 use crate::limits::{FLUSH_DELAY, SMALL_FRAME, TRANSFER};
 use crate::shutdown::activity;
 
+/// The position of a chunk in the data that a [`Sender`] sends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ChunkPosition {
+    /// The stream stays open after the chunk, for more data, trailers or a separate end.
+    NotLast,
+    /// The chunk ends the stream.
+    Last,
+}
+
+impl ChunkPosition {
+    /// Returns [`ChunkPosition::Last`] if the chunk ends the stream.
+    pub fn last_if(ends_stream: bool) -> ChunkPosition {
+        if ends_stream { ChunkPosition::Last } else { ChunkPosition::NotLast }
+    }
+}
+
 /// Sends a message's body and trailers. A [`Receiver`](super::receive::Receiver) reads them at the other end.
 pub struct Sender {
     stream: SendStream<Bytes>,
@@ -113,9 +129,9 @@ impl Sender {
             };
             match frame.into_data() {
                 Ok(data) => {
-                    let end = body.is_end_stream();
-                    self.data(data, end).await?;
-                    if end {
+                    let position = ChunkPosition::last_if(body.is_end_stream());
+                    self.data(data, position).await?;
+                    if position == ChunkPosition::Last {
                         return Ok(());
                     }
                 }
@@ -128,15 +144,15 @@ impl Sender {
         }
     }
 
-    /// Sends one chunk, waiting for window as needed. Set `end` if it is the last chunk and no trailers follow.
-    pub async fn data(&mut self, mut data: Bytes, end: bool) -> Result<(), SendError> {
-        if data.is_empty() && end {
+    /// Sends one chunk, waiting for window as needed.
+    pub async fn data(&mut self, mut data: Bytes, position: ChunkPosition) -> Result<(), SendError> {
+        if data.is_empty() && position == ChunkPosition::Last {
             return self.finish();
         }
         while !data.is_empty() {
             let granted = poll_fn(|cx| self.poll_window(cx, data.len())).await?;
             let chunk = data.split_to(granted);
-            self.queue(chunk, end && data.is_empty())?;
+            self.queue(chunk, if data.is_empty() { position } else { ChunkPosition::NotLast })?;
         }
         Ok(())
     }
@@ -144,7 +160,7 @@ impl Sender {
     /// Sends as much of a non-empty chunk as the window allows, and returns that length. It is cancel safe.
     pub async fn write(&mut self, data: Bytes) -> Result<usize, SendError> {
         let granted = poll_fn(|cx| self.poll_window(cx, data.len())).await?;
-        self.queue(data.slice(..granted), false)?;
+        self.queue(data.slice(..granted), ChunkPosition::NotLast)?;
         Ok(granted)
     }
 
@@ -225,7 +241,7 @@ impl Sender {
     }
 
     /// Queues data that already has window, split into frames so that other streams can interleave.
-    pub(crate) fn queue(&mut self, mut data: Bytes, end: bool) -> Result<(), SendError> {
+    pub(crate) fn queue(&mut self, mut data: Bytes, position: ChunkPosition) -> Result<(), SendError> {
         let size = match (&self.bulk, &self.windows) {
             (_, None) => data.len(),
             (None, Some(windows)) => {
@@ -241,7 +257,8 @@ impl Sender {
         };
         while !data.is_empty() {
             let frame = data.split_to(frame_size::unaligned(&data, size.min(data.len())));
-            self.stream.send_data(frame, end && data.is_empty())?;
+            let ends_stream = position == ChunkPosition::Last && data.is_empty();
+            self.stream.send_data(frame, ends_stream)?;
         }
         Ok(())
     }

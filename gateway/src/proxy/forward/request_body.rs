@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderName};
 use piko_body::BodyStream;
 use piko_policy::{Failure, remove_identity};
 use piko_tunnel::stream::progress::Progress;
-use piko_tunnel::stream::send::Sender;
+use piko_tunnel::stream::send::{ChunkPosition, Sender};
 use piko_wire::framing::{Framing, MAX_UPGRADE_BODY, UPGRADE_BODY_TIMEOUT};
 use piko_wire::headers;
 use tokio::task::yield_now;
@@ -241,7 +241,7 @@ impl RequestBody {
             if end {
                 self.ended = Some(End::default());
             }
-            let position = if end { ChunkPosition::Last } else { ChunkPosition::NotLast };
+            let position = ChunkPosition::last_if(end);
             if !self.send_chunk(client, stream, progress, data, position).await? {
                 return Ok(());
             }
@@ -407,15 +407,6 @@ async fn skip_rest(client: &Client) -> Result<(), AttemptError> {
     Ok(())
 }
 
-/// The position of a chunk in the body that is sent upstream.
-#[derive(Clone, Copy)]
-pub(super) enum ChunkPosition {
-    /// The stream stays open after the chunk, for more data, trailers or a separate end.
-    NotLast,
-    /// The chunk ends the stream.
-    Last,
-}
-
 /// Sends a chunk through the body's filters, if it has any. Returns `false` if the upstream has stopped reading.
 pub(super) async fn send_filtered(
     filters: &mut Option<Box<BodyStream>>,
@@ -424,16 +415,16 @@ pub(super) async fn send_filtered(
     data: Bytes,
     position: ChunkPosition,
 ) -> Result<bool, AttemptError> {
-    let end = matches!(position, ChunkPosition::Last);
-    let Some(filters) = filters else { return Ok(stream.data(data, end).await.is_ok()) };
+    let Some(filters) = filters else { return Ok(stream.data(data, position).await.is_ok()) };
     filters.push(data);
-    if end {
+    if position == ChunkPosition::Last {
         filters.close(None);
     }
     // The loop is boxed so that it does not inflate every request's future.
     Box::pin(async {
         while filters.run_filters().await.map_err(|error| AttemptError::fatal(error.into()))? {
-            if stream.data(filters.take_data(), filters.is_complete()).await.is_err() {
+            if stream.data(filters.take_data(), ChunkPosition::last_if(filters.is_complete())).await.is_err()
+            {
                 return Ok(false);
             }
             progress.touch();

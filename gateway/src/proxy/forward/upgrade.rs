@@ -12,7 +12,7 @@ use piko_tunnel::limits::FLUSH_DELAY;
 use piko_tunnel::shutdown::activity::mark_long_lived;
 use piko_tunnel::stream::progress::Progress;
 use piko_tunnel::stream::receive::Receiver;
-use piko_tunnel::stream::send::Sender;
+use piko_tunnel::stream::send::{ChunkPosition, Sender};
 use piko_wire::headers::{self, TCP_UPGRADE_TOKEN};
 use pingora_error::ErrorType;
 use pingora_http::ResponseHeader;
@@ -23,7 +23,7 @@ use super::copy::filter_head;
 use super::early_data;
 use super::error::AttemptError;
 use super::headers::switching_protocols;
-use super::request_body::{ChunkPosition, send_filtered};
+use super::request_body::send_filtered;
 use super::response::note_remote_agent;
 use super::ws_frames::{Frames, GOING_AWAY};
 use crate::downstream::client::Client;
@@ -51,7 +51,7 @@ pub(crate) async fn run(
     let mut unsent = request_body.len();
     let sending = async {
         for chunk in request_body {
-            if stream.data(chunk, false).await.is_err() {
+            if stream.data(chunk, ChunkPosition::NotLast).await.is_err() {
                 // The response reports the cause.
                 break;
             }
