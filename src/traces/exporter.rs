@@ -11,7 +11,7 @@ use opentelemetry_otlp::{
 };
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use piko_net::http_client::{HttpClient, Limits};
-use piko_net::tls::{LiveClientTls, LiveConnector};
+use piko_net::tls::{HttpVersion, LiveClientTls, LiveConnector};
 use piko_telemetry::traces::TracesProtocol;
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
@@ -36,7 +36,7 @@ pub(super) fn build(settings: &Settings, rejected: Arc<AtomicU64>) -> anyhow::Re
     }
     if config.protocol == TracesProtocol::Grpc {
         let endpoint = Endpoint::from_shared(config.endpoint.clone())?;
-        let channel = endpoint.connect_with_connector_lazy(LiveConnector::new(tls, true));
+        let channel = endpoint.connect_with_connector_lazy(LiveConnector::new(tls, HttpVersion::Http2));
         let headers = MetadataMap::from_headers(headers);
         let builder = SpanExporter::builder().with_tonic().with_timeout(TIMEOUT);
         return Ok(builder.with_channel(channel).with_metadata(headers).build()?);

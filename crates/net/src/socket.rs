@@ -97,7 +97,8 @@ impl BoundSocket {
     /// Fails if the address is in use or not permitted.
     pub fn bind(addr: SocketAddr) -> Result<BoundSocket> {
         // With `SO_REUSEADDR`, Linux lets others bind the address as long as nobody listens on it.
-        BoundSocket::new(addr, false).or_else(|_| BoundSocket::new(addr, REUSE_ADDRESS))
+        let reuse_address = false;
+        BoundSocket::new(addr, reuse_address).or_else(|_| BoundSocket::new(addr, REUSE_ADDRESS))
     }
 
     fn new(addr: SocketAddr, reuse_address: bool) -> Result<BoundSocket> {

@@ -103,8 +103,7 @@ fn load_proxy(config: &ProxyConfig) -> Result<Option<ServerTls>, PortTlsError> {
     let key = if config.certificates.is_empty() { "proxy.tls" } else { "proxy.certificates" };
     let more = config.certificates.iter().map(|files| (files.cert.clone(), files.key.clone())).collect();
     // The port is managed even without ACME, because a reload may enable ACME.
-    let is_managed = true;
-    ServerTls::load_all(&config.tls, more, is_managed).map_err(|source| PortTlsError { key, source })
+    ServerTls::load_managed(&config.tls, more).map(Some).map_err(|source| PortTlsError { key, source })
 }
 
 /// Returns whether the cluster secret alone authenticates nodes, which is the case if `cluster.peer.tls` is not set.

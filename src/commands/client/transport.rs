@@ -10,12 +10,12 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::TokioExecutor;
-use piko_net::tls::ClientTls;
+use piko_net::tls::{ClientTls, HttpVersion};
 
 /// Sends a request on a new connection, and waits for the response head.
 pub(crate) async fn send(request: Request<Full<Bytes>>, tls: ClientTls) -> Result<Response<Incoming>, Error> {
     Client::builder(TokioExecutor::new())
-        .build(tls.connector(HttpConnector::new(), false))
+        .build(tls.connector(HttpConnector::new(), HttpVersion::Http1))
         .request(request)
         .await
 }

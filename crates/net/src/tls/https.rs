@@ -15,20 +15,27 @@ use super::live::LiveClientTls;
 /// A connector for `http` and `https` URLs.
 pub type Connector = HttpsConnector<HttpConnector>;
 
+/// The HTTP version that a connector is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum HttpVersion {
+    /// HTTP/1.1, which WebSocket upgrades need.
+    Http1,
+    /// HTTP/2, which the connector offers through ALPN.
+    Http2,
+}
+
 impl ClientTls {
     /// Builds a connector that uses TLS for `https` URLs.
-    ///
-    /// It offers HTTP/2 only if `http2` is set, because WebSocket upgrades need HTTP/1.1.
-    pub fn connector(self, mut tcp: HttpConnector, http2: bool) -> Connector {
+    pub fn connector(self, mut tcp: HttpConnector, version: HttpVersion) -> Connector {
         tcp.enforce_http(false);
         let builder = HttpsConnectorBuilder::new().with_tls_config((*self.config).clone()).https_or_http();
         let builder = match self.server_name {
             Some(name) => builder.with_server_name_resolver(FixedServerNameResolver::new(name)),
             None => builder,
         };
-        match http2 {
-            true => builder.enable_http2().wrap_connector(tcp),
-            false => builder.enable_http1().wrap_connector(tcp),
+        match version {
+            HttpVersion::Http2 => builder.enable_http2().wrap_connector(tcp),
+            HttpVersion::Http1 => builder.enable_http1().wrap_connector(tcp),
         }
     }
 }
@@ -37,13 +44,13 @@ impl ClientTls {
 #[derive(Debug, Clone)]
 pub struct LiveConnector {
     tls: Arc<LiveClientTls>,
-    http2: bool,
+    version: HttpVersion,
 }
 
 impl LiveConnector {
-    /// Creates a connector that offers HTTP/2 only if `http2` is set, as in [`ClientTls::connector`].
-    pub fn new(tls: LiveClientTls, http2: bool) -> LiveConnector {
-        LiveConnector { tls: Arc::new(tls), http2 }
+    /// Creates a connector that connects like [`ClientTls::connector`].
+    pub fn new(tls: LiveClientTls, version: HttpVersion) -> LiveConnector {
+        LiveConnector { tls: Arc::new(tls), version }
     }
 }
 
@@ -58,7 +65,7 @@ impl Service<Uri> for LiveConnector {
     }
 
     fn call(&mut self, to: Uri) -> Self::Future {
-        self.tls.current().connector(HttpConnector::new(), self.http2).call(to)
+        self.tls.current().connector(HttpConnector::new(), self.version).call(to)
     }
 }
 
@@ -88,7 +95,7 @@ mod tests {
         let untrusted = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         std::fs::write(&roots, untrusted.cert.pem()).unwrap();
         let config = ClientTlsConfig { root_cas: Some(roots.clone()), ..ClientTlsConfig::default() };
-        let mut connector = LiveConnector::new(LiveClientTls::load(&config).unwrap(), false);
+        let mut connector = LiveConnector::new(LiveClientTls::load(&config).unwrap(), HttpVersion::Http1);
         let mut connects = async || {
             let accept = async { acceptor.accept(listener.accept().await.unwrap().0).await };
             let (accepted, connected) = tokio::join!(accept, connector.call(to.clone()));

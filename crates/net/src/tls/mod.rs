@@ -43,7 +43,7 @@ pub use crypto::{IS_AWS_LC_DISABLED, provider};
 pub use files::TlsError;
 pub use hints::describe;
 #[cfg(feature = "https")]
-pub use https::{Connector, LiveConnector};
+pub use https::{Connector, HttpVersion, LiveConnector};
 pub use live::LiveClientTls;
 pub use records::{Batched, TlsStream};
 pub use server::{ServerAcceptor, ServerTls, ServerTlsConfig};

@@ -132,32 +132,35 @@ impl ServerTls {
     /// # Errors
     /// If a file is missing or is not PEM, or the key does not match the certificate.
     pub fn load(config: &ServerTlsConfig) -> Result<Option<ServerTls>, TlsError> {
-        ServerTls::load_all(config, Vec::new(), false)
+        if config.cert.is_none() || config.key.is_none() {
+            return Ok(None);
+        }
+        ServerTls::load_files(config, Vec::new()).map(Some)
     }
 
-    /// Loads the files like [`ServerTls::load`], and `more` pairs of certificate and key files. If `is_managed`, the
-    /// port has TLS even without a file, and accepts `tls-alpn-01` validations.
+    /// Loads the files like [`ServerTls::load`], and `more` pairs of certificate and key files, for a port whose
+    /// certificates may come from ACME. The port has TLS even without a file, and accepts `tls-alpn-01` validations.
     ///
     /// # Errors
     /// See [`ServerTls::load`].
-    pub fn load_all(
+    pub fn load_managed(
         config: &ServerTlsConfig,
         more: Vec<(PathBuf, PathBuf)>,
-        is_managed: bool,
-    ) -> Result<Option<ServerTls>, TlsError> {
+    ) -> Result<ServerTls, TlsError> {
+        Ok(ServerTls { is_managed: true, ..ServerTls::load_files(config, more)? })
+    }
+
+    fn load_files(config: &ServerTlsConfig, more: Vec<(PathBuf, PathBuf)>) -> Result<ServerTls, TlsError> {
         let paths: Vec<_> = config.cert.clone().zip(config.key.clone()).into_iter().chain(more).collect();
-        if paths.is_empty() && !is_managed {
-            return Ok(None);
-        }
         let (files, certs) = CertFiles::load(paths)?;
         let clients = config.client_cas.clone().map(LiveClientVerifier::load).transpose()?;
-        Ok(Some(ServerTls {
+        Ok(ServerTls {
             store: Arc::new(CertStore::new(certs)),
             files: Arc::new(Mutex::new(files)),
-            is_managed,
+            is_managed: false,
             clients: clients.map(Arc::new),
             optional_certs: Arc::default(),
-        }))
+        })
     }
 
     /// Builds a rustls configuration for long-lived connections, without ALPN protocols or resumption.
@@ -305,7 +308,7 @@ mod tests {
 
     #[test]
     fn acme_adds_its_protocol_only_where_others_are_negotiated() {
-        let tls = ServerTls::load_all(&ServerTlsConfig::default(), Vec::new(), true).unwrap().unwrap();
+        let tls = ServerTls::load_managed(&ServerTlsConfig::default(), Vec::new()).unwrap();
         let offered =
             |protocols| tls.acceptor(protocols).unwrap().config(&[]).unwrap().alpn_protocols.clone();
         assert_eq!(offered(&["h2"]), [b"h2", ACME_TLS_ALPN]);
