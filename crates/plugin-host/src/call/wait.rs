@@ -16,7 +16,7 @@ use crate::cpu::clock::CallClock;
 use crate::cpu::threads;
 use crate::grants::coalesce::CallFlights;
 use crate::isolation::fairness::{Client, FairLimit, FairPermit};
-use crate::isolation::stalled::Buffers;
+use crate::isolation::stalled::{Buffers, EvictFrom};
 use crate::limits::MAX_STORE_OPERATIONS;
 use crate::node::shared::Shared;
 
@@ -208,9 +208,9 @@ impl Permit {
                     });
                 }
                 // The plugin is at its limit, so only evicting one of its own transforms helps.
-                (None, _) => Some(shared.name.as_str()),
+                (None, _) => EvictFrom::Plugin(shared.name.as_str()),
                 // The node is at its limit, so a transform of any plugin will do.
-                (_, None) => None,
+                (_, None) => EvictFrom::AnyPlugin,
             };
             let has_evicted = shared.env.parking.evict(evict_from);
             if !has_evicted {

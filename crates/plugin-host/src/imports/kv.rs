@@ -10,16 +10,9 @@ use crate::call::store::State;
 use crate::config::KvScope;
 use crate::contract::bindings::api::counters::{self, Count};
 use crate::contract::bindings::api::kv::{self, KvError};
-use crate::node::kv::{MAX_KEY, MAX_VALUE};
+use crate::node::kv::{IfPresent, MAX_KEY, MAX_VALUE};
 
 type KvResult<T> = wasmtime::Result<Result<T, KvError>>;
-
-/// What a write does if its key already has a value.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum IfPresent {
-    Replace,
-    Keep,
-}
 
 impl State {
     /// Runs an operation on the shared store. Returns `None` if the node's memory should be used instead.
@@ -74,15 +67,15 @@ impl State {
             return Ok(Err(KvError::TooLarge));
         }
 
-        let if_absent = if_present == IfPresent::Keep;
         let set = |store: Arc<Store>, key: String| {
             let value = value.clone();
+            let if_absent = if_present == IfPresent::Keep;
             async move { store.set(&key, &value, ttl_ms.map(Duration::from_millis), if_absent).await }
         };
         let shared = self.on_store(&key, set).await?;
         match shared {
             Some(result) => Ok(result),
-            None => Ok(self.shared.kv.set(key, value, ttl_ms, if_absent)),
+            None => Ok(self.shared.kv.set(key, value, ttl_ms, if_present)),
         }
     }
 }

@@ -8,6 +8,7 @@ use crate::contract::bindings::api::http::{HostRequest, HostResponseHead};
 use crate::contract::bindings::api1::types::{EditError, Verdict};
 use crate::contract::bindings::api1::{clock, http, kv, log, metrics, router, types};
 use crate::contract::handles::{RequestRes, ResponseRes};
+use crate::node::kv::IfPresent;
 
 /// Implements methods by calling those of the same name in a 0.2 trait. `edits` also converts their errors.
 macro_rules! delegate {
@@ -103,8 +104,7 @@ impl kv::Host for State {
     }
 
     fn set(&mut self, key: String, value: Vec<u8>, ttl_ms: Option<u64>) -> Result<(), kv::KvError> {
-        let if_absent = false;
-        self.shared.kv.set(key, value, ttl_ms, if_absent)?;
+        self.shared.kv.set(key, value, ttl_ms, IfPresent::Replace)?;
         Ok(())
     }
 

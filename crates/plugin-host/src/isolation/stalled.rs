@@ -34,6 +34,14 @@ struct Waiting {
     owner: Option<Waker>,
 }
 
+/// The instances among which [`Parking::evict`] chooses.
+#[derive(Clone, Copy)]
+pub(crate) enum EvictFrom<'a> {
+    /// The instances of the plugin with this name.
+    Plugin(&'a str),
+    AnyPlugin,
+}
+
 /// A handle to an instance in the [`Parking`]. Dropping the handle drops the instance.
 pub(crate) struct Parked {
     parking: Arc<Parking>,
@@ -54,11 +62,10 @@ impl Parking {
         Parked { parking: self.clone(), key }
     }
 
-    /// Drops the longest-waiting instance of the client that has the most, among the instances of `plugin`, or of all
-    /// plugins for `None`. Returns `false` if there is none.
-    pub(crate) fn evict(&self, plugin: Option<&str>) -> bool {
+    /// Drops the longest-waiting instance of the client that has the most. Returns `false` if there is none.
+    pub(crate) fn evict(&self, from: EvictFrom<'_>) -> bool {
         let mut parked = self.0.lock();
-        let Some(key) = parked.next_to_evict(plugin) else { return false };
+        let Some(key) = parked.next_to_evict(from) else { return false };
         let Some(evicted) = parked.by_key.remove(&key) else { return false };
         // The instance is dropped, and its owner woken, outside the lock.
         drop(parked);
@@ -71,10 +78,14 @@ impl Parking {
 
 impl Instances {
     /// The key of the instance that [`Parking::evict`] drops.
-    fn next_to_evict(&self, plugin: Option<&str>) -> Option<u64> {
+    fn next_to_evict(&self, from: EvictFrom<'_>) -> Option<u64> {
         let mut clients = HashMap::<Client, (usize, u64)>::new();
         for (&key, waiting) in &self.by_key {
-            if plugin.is_none_or(|name| waiting.plugin == name) {
+            let is_candidate = match from {
+                EvictFrom::Plugin(name) => waiting.plugin == name,
+                EvictFrom::AnyPlugin => true,
+            };
+            if is_candidate {
                 let (count, _oldest_key) = clients.entry(waiting.client).or_insert((0, key));
                 *count += 1;
             }

@@ -22,6 +22,13 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Approximate per-entry overhead in bytes.
 const OVERHEAD: usize = 64;
 
+/// What a write does if its key already has a value.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfPresent {
+    Replace,
+    Keep,
+}
+
 /// One plugin's store. It belongs to the plugin's name, so it survives reloads.
 #[derive(Default)]
 pub(crate) struct Kv {
@@ -63,20 +70,20 @@ impl Kv {
         })
     }
 
-    /// Stores a value, unless `if_absent` is set and the key exists. Returns whether it did.
+    /// Stores a value, and returns whether it was written.
     pub(crate) fn set(
         &self,
         key: String,
         value: Vec<u8>,
         ttl_ms: Option<u64>,
-        if_absent: bool,
+        if_present: IfPresent,
     ) -> Result<bool, KvError> {
         if key.len() > MAX_KEY || value.len() > MAX_VALUE {
             return Err(KvError::TooLarge);
         }
         let now = self.clock.monotonic();
         let mut inner = self.inner.lock();
-        if if_absent && inner.entries.get(&key).is_some_and(|entry| entry.is_live(now)) {
+        if if_present == IfPresent::Keep && inner.entries.get(&key).is_some_and(|entry| entry.is_live(now)) {
             return Ok(false);
         }
         let entry = Entry { value: Value::Bytes(value), expires: expiry(now, ttl_ms) };
@@ -197,9 +204,12 @@ mod tests {
     #[test]
     fn sizes_are_bounded_and_accounted() {
         let kv = Kv::default();
-        assert_eq!(kv.set("k".into(), vec![0; MAX_VALUE + 1], None, false), Err(KvError::TooLarge));
+        assert_eq!(
+            kv.set("k".into(), vec![0; MAX_VALUE + 1], None, IfPresent::Replace),
+            Err(KvError::TooLarge)
+        );
         for _ in 0..1000 {
-            kv.set("k".into(), vec![0; MAX_VALUE], None, false).expect("replaces");
+            kv.set("k".into(), vec![0; MAX_VALUE], None, IfPresent::Replace).expect("replaces");
         }
         assert_eq!(kv.increment("k".into(), 1, None), Err(KvError::NotACounter));
         kv.delete("k");
