@@ -125,10 +125,21 @@ fn parse_port_grant(port: &Value) -> Option<PortGrant> {
     }
 }
 
+/// What a token's claims depend on besides its payload.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ClaimsContext<'a> {
+    /// The token's text, whose fingerprint stands in for a missing `jti`. A simulated token has none.
+    pub(super) token: Option<&'a str>,
+    /// Whether a token that lists no endpoints permits all of them.
+    pub(super) allow_all_endpoints: bool,
+    /// The time for which the token stays valid after its `exp`.
+    pub(super) leeway: Duration,
+}
+
 impl Payload {
-    /// Converts the payload of `token` into claims. With `allow_all`, a token that lists no endpoints permits all of
-    /// them. `leeway` extends its lifetime.
-    pub(super) fn claims(self, token: Option<&str>, allow_all: bool, leeway: Duration) -> Claims {
+    /// Converts the payload into claims.
+    pub(super) fn claims(self, context: ClaimsContext<'_>) -> Claims {
+        let ClaimsContext { token, allow_all_endpoints, leeway } = context;
         let Payload { exp, piko, rest: mut all } = self;
 
         // `all` must hold every claim, so those that were parsed into fields go back in.
@@ -141,10 +152,10 @@ impl Payload {
 
         let Piko { endpoints, tenant, tenants, hosts, ports, admin, unknown } = piko.unwrap_or_default();
         let ports = ports.iter().filter_map(parse_port_grant).collect();
-        let endpoints = match (endpoints.is_empty(), allow_all) {
+        let endpoints = match (endpoints.is_empty(), allow_all_endpoints) {
             // A token for the admin port is not one for every endpoint.
             (true, true) if admin.is_none() => Endpoints::All,
-            (false, _) if unknown.is_empty() || allow_all => Endpoints::listed(endpoints),
+            (false, _) if unknown.is_empty() || allow_all_endpoints => Endpoints::listed(endpoints),
             // No endpoints are listed, or an unknown claim may have been meant to restrict the token.
             _ => Endpoints::default(),
         };
@@ -163,7 +174,7 @@ impl Claims {
     /// if they are malformed.
     pub(super) fn assumed(json: &Map<String, Value>, tenant: Option<&TenantId>) -> Option<Claims> {
         let payload: Payload = serde_json::from_value(json.clone().into()).ok()?;
-        let claims = payload.claims(None, true, Duration::ZERO);
+        let claims = payload.claims(ClaimsContext { allow_all_endpoints: true, ..ClaimsContext::default() });
         Some(if json.contains_key("piko") { claims } else { Claims { tenant: tenant.cloned(), ..claims } })
     }
 

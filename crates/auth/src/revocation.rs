@@ -315,20 +315,18 @@ impl FromIterator<Revocation> for RevocationList {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use std::time::Duration;
-
     use serde_json::json;
 
     use super::RevocationKind::{Id, Subject};
     use super::*;
-    use crate::claims::Payload;
+    use crate::claims::{ClaimsContext, Payload};
 
     fn entry(kind: RevocationKind, revoked_at: u64, expires_at: Option<u64>) -> Revocation {
         Revocation { expires_at, ..Revocation::new(kind, "a".into(), revoked_at) }
     }
 
     fn revokes(entry: Revocation, claims: Value) -> bool {
-        let claims = serde_json::from_value::<Payload>(claims).unwrap().claims(None, false, Duration::ZERO);
+        let claims = serde_json::from_value::<Payload>(claims).unwrap().claims(ClaimsContext::default());
         RevocationList::from_iter([entry]).revokes(&claims, None)
     }
 
@@ -351,7 +349,7 @@ mod tests {
     #[test]
     fn an_entry_matches_the_tenant_that_a_token_acts_for() {
         let token = json!({ "sub": "a", "jti": "a", "piko": { "tenants": ["acme", "globex"] } });
-        let claims = serde_json::from_value::<Payload>(token).unwrap().claims(None, false, Duration::ZERO);
+        let claims = serde_json::from_value::<Payload>(token).unwrap().claims(ClaimsContext::default());
         for kind in [Subject, Id] {
             let list = RevocationList::from_iter([Revocation {
                 tenant: "acme".parse().ok(),

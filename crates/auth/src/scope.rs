@@ -138,18 +138,16 @@ fn has_audience(claims: &Map<String, Value>) -> bool {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
-    use std::time::Duration;
-
     use serde_json::json;
 
     use super::*;
-    use crate::claims::Payload;
+    use crate::claims::{ClaimsContext, Payload};
 
     #[test]
     fn unknown_value_grants_nothing() {
         let scope = |claims: Value| {
             AdminScope::of(
-                serde_json::from_value::<Payload>(claims).unwrap().claims(None, false, Duration::ZERO).json(),
+                serde_json::from_value::<Payload>(claims).unwrap().claims(ClaimsContext::default()).json(),
             )
         };
         assert_eq!(scope(json!({})), Some(AdminScope::Write));

@@ -351,7 +351,9 @@ async fn leeway_tolerates_clock_skew() {
 fn token_grants_hosts_and_ports() {
     let claims = |ports: Value| {
         let payload = json!({ "piko": { "endpoints": ["db"], "hosts": ["a.test"], "ports": ports } });
-        serde_json::from_value::<crate::claims::Payload>(payload).unwrap().claims(None, false, Duration::ZERO)
+        serde_json::from_value::<crate::claims::Payload>(payload)
+            .unwrap()
+            .claims(crate::claims::ClaimsContext::default())
     };
     let listed = claims(json!([15432, "15000-15099", "junk"]));
     assert!(listed.permits(&endpoint("db")));

@@ -8,7 +8,7 @@ use jsonwebtoken::{Algorithm, DecodingKey};
 use piko_units::{Invalid, unix_time};
 
 use super::cache::{TokenCache, Verified};
-use super::claims::{Claims, Payload};
+use super::claims::{Claims, ClaimsContext, Payload};
 use super::config::{AuthConfig, KeyError};
 use super::denied::Denied;
 use super::jwks::Jwks;
@@ -400,8 +400,11 @@ impl Verifier {
         key: &Arc<DecodingKey>,
     ) -> Result<Arc<Verified>, VerifyError> {
         let payload: Payload = token.verify(header.alg, key).map_err(VerifyError::Invalid)?;
-        let mut claims =
-            payload.claims(Some(token.text), self.allow_all_endpoints, self.validation.exp_leeway);
+        let mut claims = payload.claims(ClaimsContext {
+            token: Some(token.text),
+            allow_all_endpoints: self.allow_all_endpoints,
+            leeway: self.validation.exp_leeway,
+        });
         claims.key_hash = key_hash(key);
         claims.key_set_id = self.key_set().map_or(0, |keys| keys.id);
         Ok(Arc::new(Verified {
