@@ -36,14 +36,14 @@ impl Startup {
         let routing = &shared.routing;
         let peers = Arc::new(LinkedPeers { table: routing.table.clone(), links: routing.links.clone() });
 
-        let revocations = Replicator::new(self.revocations.clone(), peers.clone(), self.key.is_some());
+        let revocations = Replicator::enabled_if(self.key.is_some(), self.revocations.clone(), peers.clone());
         background.spawn(revocations.clone().run(stop()));
 
-        let reservations = Replicator::new(shared.reservations.clone(), peers.clone(), true);
+        let reservations = Replicator::new(shared.reservations.clone(), peers.clone());
         background.spawn(reservations.clone().run(stop()));
         background.spawn(reservations.clone().announce_changes(stop()));
 
-        let successions = Replicator::new(self.deletions.successions.clone(), peers.clone(), true);
+        let successions = Replicator::new(self.deletions.successions.clone(), peers.clone());
         background.spawn(successions.clone().run(stop()));
         background.spawn(successions.clone().announce_changes(stop()));
 

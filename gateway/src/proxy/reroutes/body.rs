@@ -70,7 +70,7 @@ impl SavedBodies {
         }
         self.preserve(present.as_deref(), read);
         // The copy lacks what the client has sent since, so the service would get a body with a hole.
-        if !saved.replay().is_possible(false, read) {
+        if !saved.replay().has_whole_copy(read) {
             return None;
         }
         match std::mem::replace(&mut *saved.0.lock(), State::Unedited) {
@@ -96,10 +96,17 @@ impl Replay {
     /// is the client's read position.
     pub(in crate::proxy) fn is_possible(self, is_buffered: bool, read: usize) -> bool {
         match self {
-            Replay::Always => true,
             Replay::WhileBuffered => is_buffered,
+            _ => self.has_whole_copy(read),
+        }
+    }
+
+    /// Whether the checkpoint has its own copy of everything up to the client's read position, `read`.
+    fn has_whole_copy(self, read: usize) -> bool {
+        match self {
+            Replay::Always => true,
             Replay::WhileRead(max) => read <= max,
-            Replay::Never => false,
+            Replay::WhileBuffered | Replay::Never => false,
         }
     }
 }

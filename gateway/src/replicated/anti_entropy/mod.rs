@@ -99,7 +99,13 @@ pub(crate) struct Replicator<R> {
 }
 
 impl<R: Replica> Replicator<R> {
-    pub(crate) fn new(local: Arc<R>, peers: Arc<dyn Peers>, is_enabled: bool) -> Arc<Self> {
+    /// Creates the replicator of a store that may cross any link.
+    pub(crate) fn new(local: Arc<R>, peers: Arc<dyn Peers>) -> Arc<Self> {
+        Replicator::enabled_if(true, local, peers)
+    }
+
+    /// Creates the replicator of a store that may cross the cluster's links only if `is_enabled`.
+    pub(crate) fn enabled_if(is_enabled: bool, local: Arc<R>, peers: Arc<dyn Peers>) -> Arc<Self> {
         let rng = Mutex::new(StdRng::from_rng(&mut rand::rng()));
         Arc::new(Replicator {
             local,

@@ -119,7 +119,7 @@ fn network<const C: bool>(size: u8) -> Arc<Network<C>> {
 }
 
 fn node<const C: bool>(network: &Arc<Network<C>>, index: usize, is_enabled: bool) -> Arc<Replicator<Set<C>>> {
-    Replicator::new(network.sets[index].clone(), Arc::new(View(index, network.clone())), is_enabled)
+    Replicator::enabled_if(is_enabled, network.sets[index].clone(), Arc::new(View(index, network.clone())))
 }
 
 #[tokio::test]

@@ -179,7 +179,9 @@ async fn save(
 /// # Errors
 /// Returns why no order could succeed.
 pub async fn check_acme_directory(config: &AcmeConfig) -> Result<(), String> {
-    let directory = Authority::new(config, false)?.directory().await?;
+    // The redirect port affects only the order of the challenges, which this check does not use.
+    let has_redirect_port = false;
+    let directory = Authority::new(config, has_redirect_port)?.directory().await?;
     directory.check_account(config)?;
     directory.check_profile(config)
 }

@@ -59,6 +59,15 @@ pub(super) struct Scheduler {
     pub(super) stop: CancellationToken,
 }
 
+/// The reason that the scheduler applies its settings.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trigger {
+    /// ACME starts, with the node or because a reload has enabled it.
+    Start,
+    /// The configuration was reloaded while ACME was running.
+    Reload,
+}
+
 impl Scheduler {
     /// Runs until it is stopped.
     pub(super) async fn run(self: Arc<Self>) {
@@ -70,7 +79,7 @@ impl Scheduler {
 
     /// Applies the current settings. Failed orders are retried if the settings differ from those that they failed with,
     /// or after a reload, since their cause may have been fixed.
-    pub(super) fn configured(&self, is_reload: bool) {
+    pub(super) fn apply_settings(&self, trigger: Trigger) {
         let authority = self.authority.load();
         let now = now();
         let config = &authority.config;
@@ -80,8 +89,9 @@ impl Scheduler {
         let settings = (config.directory.clone(), hex::encode(Sha256::digest(authority.fingerprint())));
         orders.update(|saved| {
             let is_waiting = saved.failures.values().any(|failure| failure.retry_at > now);
-            let retries =
-                is_reload && is_waiting && now >= self.retried_at.load(Relaxed) + RELOAD_RETRY_INTERVAL;
+            let retries = trigger == Trigger::Reload
+                && is_waiting
+                && now >= self.retried_at.load(Relaxed) + RELOAD_RETRY_INTERVAL;
             if saved.settings == settings && !retries {
                 return false;
             }

@@ -22,7 +22,7 @@ use super::record::now;
 use super::redirect::Redirect;
 use super::renewal::RenewalInfo;
 use super::replicate::AcmeState;
-use super::scheduler::Scheduler;
+use super::scheduler::{Scheduler, Trigger};
 use super::source::{CertificateSource, PreparedCertificates};
 use super::status::{self, CertificateStatus};
 use super::store::Store;
@@ -111,7 +111,7 @@ impl Certificates {
             (Some(authority), _, Some(running)) => {
                 running.authority.store(Arc::new(authority));
                 running.names.store(Arc::new(names));
-                running.configured(true);
+                running.apply_settings(Trigger::Reload);
             }
             (Some(authority), Some(stored), None) => self.start_acme(authority, names, stored, tls, tasks),
             (None, _, Some(running)) => {
@@ -161,7 +161,7 @@ impl Certificates {
             names: ArcSwap::from_pointee(names),
             selection: ArcSwap::default(),
             over_budget: ArcSwap::default(),
-            cluster: Replicator::new(Arc::new(state), peers, is_shared),
+            cluster: Replicator::enabled_if(is_shared, Arc::new(state), peers),
             renewal_info: RenewalInfo::default(),
             joined: self.joined.clone(),
             retried_at: AtomicI64::new(0),
@@ -172,7 +172,7 @@ impl Certificates {
         for result in ["issued", "failed"] {
             self.metrics.orders.with_label_values(&[result]).inc_by(0);
         }
-        scheduler.configured(false);
+        scheduler.apply_settings(Trigger::Start);
         tasks.spawn(scheduler.cluster.clone().run(scheduler.stop.clone()));
         tasks.spawn(scheduler.clone().run());
         self.acme.store(Some(scheduler));

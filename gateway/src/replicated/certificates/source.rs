@@ -55,7 +55,8 @@ impl CertificateSource {
 
     /// Prepares the start. The port has already read its files. An error message starts with its configuration key.
     pub(crate) fn load(&self, config: &ProxyConfig) -> Result<PreparedCertificates, String> {
-        self.load_acme(config, false)
+        let is_running = false;
+        self.load_acme(config, is_running)
     }
 
     pub(super) fn reload(

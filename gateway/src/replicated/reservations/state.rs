@@ -83,14 +83,10 @@ impl State {
         let former = self.remote.values().map(|remote| &remote.former);
         let former =
             former.chain(self.removed.iter().map(|(_, removed)| removed)).flat_map(FormerOwners::clone);
-        let remote = |is_saved: bool| {
-            self.remote
-                .values()
-                .filter(move |remote| remote.is_saved == is_saved)
-                .flat_map(|remote| &remote.claims)
-        };
-        let saved: Vec<_> = remote(true).map(|claim| Claim { since: now + 1, ..claim.clone() }).collect();
-        let claims = self.local.values().map(|local| &local.claim).chain(remote(false)).chain(&saved);
+        let saved = self.remote.values().filter(|remote| remote.is_saved).flat_map(|remote| &remote.claims);
+        let live = self.remote.values().filter(|remote| !remote.is_saved).flat_map(|remote| &remote.claims);
+        let saved: Vec<_> = saved.map(|claim| Claim { since: now + 1, ..claim.clone() }).collect();
+        let claims = self.local.values().map(|local| &local.claim).chain(live).chain(&saved);
         let mut table = self.configured.resolve(claims.collect(), former.collect());
         let by_node = self.remote.iter().map(|(node, remote)| (node.clone(), remote.by_endpoint.clone()));
         table.remote = Arc::new(by_node.collect());

@@ -113,20 +113,27 @@ impl Lineages {
 
     /// The IDs for which this node has the successor's entry.
     pub(super) fn held(&self) -> BTreeSet<TenantId> {
-        self.reused(false).collect()
+        self.reused().filter(|reused| !reused.is_outdated).map(|reused| reused.id.clone()).collect()
     }
 
     /// The IDs for which this node still has a former owner's entry.
     pub(super) fn outdated(&self) -> HashSet<TenantId> {
-        self.reused(true).collect()
+        self.reused().filter(|reused| reused.is_outdated).map(|reused| reused.id.clone()).collect()
     }
 
-    fn reused(&self, is_outdated: bool) -> impl Iterator<Item = TenantId> {
+    fn reused(&self) -> impl Iterator<Item = ReusedId<'_>> {
         self.shared.iter().filter_map(move |(id, known)| {
             let owner = self.local.get(id).filter(|owner| owner.deleted_at.is_none())?;
-            (known.outdates(owner) == is_outdated).then(|| id.clone())
+            Some(ReusedId { id, is_outdated: known.outdates(owner) })
         })
     }
+}
+
+/// An ID that has a successor, and for which this node has an entry.
+struct ReusedId<'a> {
+    id: &'a TenantId,
+    /// Whether this node's entry is a former owner's.
+    is_outdated: bool,
 }
 
 fn latest(entries: impl Iterator<Item = u64>) -> Vec<u64> {

@@ -61,17 +61,18 @@ pub(super) async fn release_when_silent(
     shared: &PortState,
 ) -> Infallible {
     let is_silent = || matches!(connection.line.link(), Link::Suspended { .. });
-    let until = |silent| connection.line.until(move |_| is_silent() == silent);
+    let until_silent = || connection.line.until(move |_| is_silent());
+    let until_not_silent = || connection.line.until(move |_| !is_silent());
     loop {
-        until(true).await;
-        let is_still_silent = Box::pin(timeout(RELEASE_AFTER, until(false))).await.is_err();
+        until_silent().await;
+        let is_still_silent = Box::pin(timeout(RELEASE_AFTER, until_not_silent())).await.is_err();
         if is_still_silent
             && !may_outlive_token(agent, shared)
             && let Some(handle) = connection.handle()
         {
             handle.release();
         }
-        until(false).await;
+        until_not_silent().await;
     }
 }
 

@@ -69,22 +69,23 @@ impl Listener {
             [Protocol::Http, Protocol::Tcp].into_iter().filter(|one| protocols.contains(one)).collect();
         let protocols = if self.routing == Routing::Paused { &[] } else { protocols };
         let priority = if self.routing == Routing::LastResort { LAST_RESORT } else { 0 };
-        let register = |protocol, is_duplicate| {
+        let has_http = protocols.contains(&Protocol::Http);
+        let register = |protocol| {
+            let is_duplicate = protocol == Protocol::Tcp && has_http;
             let yamux = Some(self.round_trip.clone());
             let options = ListenerOptions { priority, yamux, is_duplicate, ..ListenerOptions::default() };
             shared.registry.register(self.endpoint.by(protocol), self.target.clone(), options)
         };
 
-        let has_http = protocols.contains(&Protocol::Http);
         let had_http = self.http.is_some();
         // New registrations are added before old ones are removed, so that the endpoint stays online.
         if has_http && !had_http {
-            self.http = Some(register(Protocol::Http, false));
+            self.http = Some(register(Protocol::Http));
         }
         if !protocols.contains(&Protocol::Tcp) {
             self.tcp = None;
         } else if self.tcp.is_none() || has_http != had_http {
-            self.tcp = Some(register(Protocol::Tcp, has_http));
+            self.tcp = Some(register(Protocol::Tcp));
         }
         if !has_http {
             self.http = None;
