@@ -57,17 +57,22 @@ pub const WORKERS: usize = 2;
 const LIMITS: LimiterConfig = LimiterConfig { max: 1000, address_share: 1.0, reserve: 0 };
 const CLIENT_SHARES: ClientShares = ClientShares { proxy: LIMITS.max, ports: 0, connections: 0 };
 
+/// The function through which a peer port accepts a link.
+type AcceptLink = Box<dyn Fn(BoxIo, SocketAddr) + Send>;
+
 /// The network between the nodes, which has no faults.
 #[derive(Default)]
 pub struct Mesh {
     members: Members,
-    peer_ports: Mutex<HashMap<String, PeerPort>>,
+    peer_ports: Mutex<HashMap<String, AcceptLink>>,
 }
 
 impl Mesh {
     fn connect(&self, from: SocketAddr, to: &str) -> io::Result<BoxIo> {
         let (near, far) = tokio::io::duplex(256 << 10);
-        self.peer_ports.lock().get(to).ok_or(ErrorKind::ConnectionRefused)?.adopt(Box::new(far), from);
+        let peer_ports = self.peer_ports.lock();
+        let accept = peer_ports.get(to).ok_or(ErrorKind::ConnectionRefused)?;
+        accept(Box::new(far), from);
         Ok(Box::new(near))
     }
 }
@@ -115,7 +120,7 @@ impl SimulatedNode {
         let query_handler = query_handler(table.clone(), tunnels.clone(), lifecycle.clone());
         let peer_parts = shared.peer_parts(tunnels.clone(), query_handler);
         let peer = PeerPort::start(listener()?, port(), peer_parts, shared.workers.clone())?;
-        mesh.peer_ports.lock().insert(addr.to_string(), peer.clone());
+        mesh.peer_ports.lock().insert(addr.to_string(), Box::new(peer.acceptor()));
 
         let upstream = shared.upstream(port(), options);
         let worker_parts = shared.worker_parts(revocations.clone(), lifecycle.watch());
@@ -126,7 +131,8 @@ impl SimulatedNode {
             agents: upstream.handoff(),
             parts: worker_parts.clone(),
         };
-        let proxy_port = port();
+        // The proxy port aborts every connection of its limiter when it stops, so it must not share that of the tunnels.
+        let proxy_port = Port::new(LIMITS, Arc::new(Counts::new("simulated")), Rejections::default());
         let descriptors = ClientDescriptors::new(proxy_port.clone(), LIMITS.max, CLIENT_SHARES);
         let proxy = Proxy::start(descriptors, proxy_parts, &shared.workers)?;
 

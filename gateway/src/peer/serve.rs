@@ -48,7 +48,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 type ResumeHandler = Arc<dyn Fn(Incoming) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// A running peer port. Everything it started ends with [`PeerPort::stop`].
-#[cfg_attr(feature = "simulation", derive(Clone))]
 pub(crate) struct PeerPort {
     port: Port,
     shared: Shared,
@@ -132,13 +131,15 @@ impl PeerPort {
         Ok(peer)
     }
 
-    /// Serves a link that needs no authentication, unless the port is closed.
+    /// Returns a function that serves a simulated link, which needs no handshake.
     #[cfg(feature = "simulation")]
-    pub(crate) fn adopt(&self, io: BoxIo, from: SocketAddr) {
-        if self.shared.leaving.is_cancelled() {
-            return;
+    pub(crate) fn acceptor(&self) -> impl Fn(BoxIo, SocketAddr) + Send + use<> {
+        let shared = self.shared.clone();
+        move |io, from| {
+            if !shared.leaving.is_cancelled() {
+                shared.spawn(serve_link(io, from, shared.clone()));
+            }
         }
-        self.shared.spawn(serve_link(io, from, self.shared.clone()));
     }
 
     /// Stops accepting streams, lets open ones finish within `grace`, then aborts the rest. It does not wait for a
