@@ -1,5 +1,6 @@
 //! The configured webhooks and their queues.
 
+use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +43,9 @@ impl PreparedWebhooks {
 
 pub(super) struct Webhooks {
     active: Mutex<Vec<Webhook>>,
+    /// The tasks that collect the events of stopped workers. They outlive a canceled [`Webhooks::flush`].
+    stopping: tokio::sync::Mutex<VecDeque<JoinHandle<Option<Undelivered>>>>,
+    /// The events that the next [`Webhooks::flush`] returns first.
     kept: Mutex<Vec<Undelivered>>,
     hasher: RandomState,
     metrics: EventMetrics,
@@ -66,7 +70,13 @@ pub(super) struct Undelivered {
 
 impl Webhooks {
     pub(super) fn new(metrics: EventMetrics) -> Webhooks {
-        Webhooks { active: Mutex::default(), kept: Mutex::default(), hasher: RandomState::new(), metrics }
+        Webhooks {
+            active: Mutex::default(),
+            stopping: Default::default(),
+            kept: Mutex::default(),
+            hasher: RandomState::new(),
+            metrics,
+        }
     }
 
     /// Applies a configuration. The queues of removed webhooks are discarded.
@@ -138,7 +148,8 @@ impl Webhooks {
         webhook.is_overflowing = dropped;
     }
 
-    /// Gives the workers [`FLUSH_TIMEOUT`] to empty the queues, and removes what remains.
+    /// Gives the workers [`FLUSH_TIMEOUT`] to empty the queues, and removes the events that remain. It is cancel safe:
+    /// the next call returns what a canceled one had removed.
     pub(super) async fn flush(&self) -> Vec<Undelivered> {
         let emptied = async {
             while self.metrics.queued.get() > 0 {
@@ -146,18 +157,26 @@ impl Webhooks {
             }
         };
         let _ = timeout(FLUSH_TIMEOUT, emptied).await;
-        let restart =
-            |webhook: &mut Webhook| std::mem::replace(webhook, self.start(webhook.destination.clone()));
-        let stopped: Vec<Webhook> = self.active.lock().iter_mut().map(restart).collect();
-        let mut all = Vec::new();
-        for Webhook { destination, workers, stop, .. } in stopped {
-            drop(stop);
-            let records: Vec<_> = join_all(workers).await.into_iter().flatten().flatten().collect();
-            if !records.is_empty() {
-                all.push(Undelivered { webhook: destination.load().id(), records });
-            }
+
+        let mut stopping = self.stopping.lock().await;
+        stopping.extend(self.restart_all());
+        while let Some(task) = stopping.front_mut() {
+            let remaining = task.await.ok().flatten();
+            stopping.pop_front();
+            self.kept.lock().extend(remaining);
         }
-        all
+        std::mem::take(&mut *self.kept.lock())
+    }
+
+    /// Gives each webhook new workers with empty queues. Returns the tasks that collect the events of the old ones.
+    fn restart_all(&self) -> Vec<JoinHandle<Option<Undelivered>>> {
+        let mut tasks = Vec::new();
+        for webhook in self.active.lock().iter_mut() {
+            let fresh = self.start(webhook.destination.clone());
+            let old = std::mem::replace(webhook, fresh);
+            tasks.push(tokio::spawn(old.stop()));
+        }
+        tasks
     }
 
     /// Takes back flushed events that no other node has accepted.
@@ -169,6 +188,18 @@ impl Webhooks {
     pub(super) async fn close(&self) -> Vec<Undelivered> {
         let flushed = self.flush().await;
         self.active.lock().clear();
-        std::mem::take(&mut *self.kept.lock()).into_iter().chain(flushed).collect()
+        flushed
+    }
+}
+
+impl Webhook {
+    /// Stops the workers, and returns the events that they have not delivered, if there are any.
+    async fn stop(self) -> Option<Undelivered> {
+        drop(self.stop);
+        let records: Vec<_> = join_all(self.workers).await.into_iter().flatten().flatten().collect();
+        if records.is_empty() {
+            return None;
+        }
+        Some(Undelivered { webhook: self.destination.load().id(), records })
     }
 }
