@@ -51,7 +51,7 @@ fn exists_message(path: &Path) -> String {
 }
 
 /// Writes a token. An existing token is replaced atomically, since agents read the file when they connect, and keeps
-/// its owner and permissions. Any other existing file is an error.
+/// its owner and the access of its group. Any other existing file is an error.
 pub(crate) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
     if !path.exists() {
         return write_new(path, text, true);
@@ -63,8 +63,19 @@ pub(crate) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
     // A rename would replace a symbolic link instead of its target.
     let path = &std::fs::canonicalize(path).with_context(|| format!("write {}", path.display()))?;
     let temporary = path.with_added_extension(format!("new-{}", std::process::id()));
-    file::replace(path, &temporary, text.as_bytes(), Access::Unchanged)
-        .with_context(|| format!("write {}", path.display()))
+    let permissions = || std::fs::metadata(path).map(|metadata| metadata.permissions()).ok();
+    let before = permissions();
+    file::replace(path, &temporary, text.as_bytes(), Access::NotPublic)
+        .with_context(|| format!("write {}", path.display()))?;
+    if permissions() != before {
+        let _ = writeln!(
+            std::io::stderr(),
+            "warning: {} is now readable only by its owner; if an agent runs as another user, make that user the \
+             file's owner, or give the file that user's group and mode 640",
+            path.display()
+        );
+    }
+    Ok(())
 }
 
 /// Creates a file, failing if it exists. `private` makes it readable only by its owner; on Windows it inherits the
@@ -144,6 +155,19 @@ mod tests {
         std::os::unix::fs::symlink(&file, &link).unwrap();
         write_token(&link, &token("{}")).unwrap();
         assert_eq!(std::fs::read_to_string(&file).unwrap(), token("{}"), "a link's target is replaced");
+    }
+
+    #[test]
+    fn a_new_token_is_not_readable_by_all_users() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("agent.token");
+        let token = "eyJhbGciOiJIUzI1NiJ9.e30.c2lnbmVk\n";
+        for old in ["", token] {
+            std::fs::write(&file, old).unwrap();
+            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
+            write_token(&file, token).unwrap();
+            assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600, "{old:?}");
+        }
     }
 
     /// An existing private key must not end up next to the public key of a different pair.

@@ -66,8 +66,8 @@ pub(crate) struct Args {
     /// File with a JSON object of additional claims, for plugins. Flags take precedence, as does the default of --expires.
     #[arg(long, value_name = "FILE")]
     claims_file: Option<String>,
-    /// File to write. A new one is readable only by its owner; an existing token is replaced and keeps its permissions.
-    /// Default: standard output.
+    /// File to write, readable only by its owner. An existing token is replaced, and keeps its group's access unless
+    /// all users had access. Default: standard output.
     #[arg(long, short, value_name = "FILE")]
     out: Option<String>,
 }

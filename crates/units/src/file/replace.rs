@@ -12,6 +12,9 @@ pub enum Access {
     Private,
     /// The file must exist already. It keeps its permissions, and its owner if this process may change owners.
     Unchanged,
+    /// Like `Unchanged`, but for a secret: a file that was open to all users is then open only to its owner. So is one
+    /// whose group cannot be kept, since the group's permissions would go to other people.
+    NotPublic,
 }
 
 /// Replaces the file at `path` in one step, so that a reader, a crash or a full disk never meets partial contents.
@@ -33,8 +36,8 @@ pub fn replace(path: &Path, temporary: &Path, contents: &[u8], access: Access) -
 fn write_and_rename(path: &Path, temporary: &Path, contents: &[u8], access: Access) -> io::Result<()> {
     let mut file = create_private(temporary)?;
     file.write_all(contents)?;
-    if access == Access::Unchanged {
-        copy_access(path, &file)?;
+    if access != Access::Private {
+        copy_access(path, &file, access)?;
     }
     file.sync_all()?;
     drop(file);
@@ -54,16 +57,25 @@ fn create_private(path: &Path) -> io::Result<File> {
     options.write(true).create_new(true).open(path)
 }
 
-fn copy_access(original: &Path, file: &File) -> io::Result<()> {
+#[cfg(unix)]
+fn copy_access(original: &Path, file: &File, access: Access) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
+
     let metadata = fs::metadata(original)?;
-    file.set_permissions(metadata.permissions())?;
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::{MetadataExt as _, fchown};
-        // Only root can change the owner, and other users do not need to.
-        let _ = fchown(file, Some(metadata.uid()), Some(metadata.gid()));
+    // A member of the group may set it, but only root can change the owner, so each is tried by itself.
+    let has_same_group = fchown(file, None, Some(metadata.gid())).is_ok();
+    let _ = fchown(file, Some(metadata.uid()), None);
+
+    let mut mode = metadata.mode();
+    if access == Access::NotPublic && (mode & 0o007 != 0 || !has_same_group) {
+        mode &= 0o700;
     }
-    Ok(())
+    file.set_permissions(fs::Permissions::from_mode(mode))
+}
+
+#[cfg(not(unix))]
+fn copy_access(original: &Path, file: &File, _access: Access) -> io::Result<()> {
+    file.set_permissions(fs::metadata(original)?.permissions())
 }
 
 #[cfg(unix)]
@@ -78,9 +90,14 @@ mod tests {
     fn access_decides_the_mode_of_the_new_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        for (access, expected) in [(Access::Private, 0o600), (Access::Unchanged, 0o644)] {
+        for (access, before, expected) in [
+            (Access::Private, 0o644, 0o600),
+            (Access::Unchanged, 0o644, 0o644),
+            (Access::NotPublic, 0o644, 0o600),
+            (Access::NotPublic, 0o640, 0o640),
+        ] {
             fs::write(&path, "old").unwrap();
-            fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(before)).unwrap();
             replace(&path, &dir.path().join("file.tmp"), b"new", access).unwrap();
             assert_eq!(fs::read(&path).unwrap(), b"new");
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, expected);
