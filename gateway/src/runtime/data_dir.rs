@@ -182,7 +182,7 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
 
     fn replace(&self, data: &impl Serialize) -> io::Result<()> {
         let temporary = self.path.with_extension("tmp");
-        file::replace(&self.path, &temporary, &serde_json::to_vec(data)?, Access::Private)?;
+        file::replace(&self.path, &temporary, serde_json::to_vec(data)?.as_slice(), Access::Private)?;
         // The rename is durable only once the directory is synced, which Windows does not support.
         match self.path.parent() {
             Some(directory) if cfg!(unix) => File::open(directory)?.sync_all(),

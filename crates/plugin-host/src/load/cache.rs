@@ -76,8 +76,9 @@ impl Cache {
         let compiled = component.serialize().map_err(io::Error::other)?;
         let path = self.path(engine, digest);
         let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
-        let contents = [&Sha256::digest(&compiled)[..], &compiled].concat();
-        file::replace(&path, &temporary, &contents, Access::Private)
+        let checksum = Sha256::digest(&compiled);
+        let contents = checksum.as_slice().chain(compiled.as_slice());
+        file::replace(&path, &temporary, contents, Access::Private)
     }
 
     /// Deletes files unused for [`RETENTION`], except those of the `running` digests. Errors are ignored.

@@ -1,7 +1,7 @@
 //! Atomic replacement of a file.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
+use std::io::{self, Read};
 use std::path::Path;
 
 /// Who may read a file after [`replace`] has written it.
@@ -24,7 +24,7 @@ pub enum Access {
 ///
 /// # Errors
 /// If a step fails. The file at `path` is then unchanged, and `temporary` is removed.
-pub fn replace(path: &Path, temporary: &Path, contents: &[u8], access: Access) -> io::Result<()> {
+pub fn replace(path: &Path, temporary: &Path, contents: impl Read, access: Access) -> io::Result<()> {
     let replaced = write_and_rename(path, temporary, contents, access);
     if replaced.is_err() {
         // This frees the space of a partial write. The file may never have been created.
@@ -33,9 +33,14 @@ pub fn replace(path: &Path, temporary: &Path, contents: &[u8], access: Access) -
     replaced
 }
 
-fn write_and_rename(path: &Path, temporary: &Path, contents: &[u8], access: Access) -> io::Result<()> {
+fn write_and_rename(
+    path: &Path,
+    temporary: &Path,
+    mut contents: impl Read,
+    access: Access,
+) -> io::Result<()> {
     let mut file = create_private(temporary)?;
-    file.write_all(contents)?;
+    io::copy(&mut contents, &mut file)?;
     if access != Access::Private {
         copy_access(path, &file, access)?;
     }
@@ -98,7 +103,7 @@ mod tests {
         ] {
             fs::write(&path, "old").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(before)).unwrap();
-            replace(&path, &dir.path().join("file.tmp"), b"new", access).unwrap();
+            replace(&path, &dir.path().join("file.tmp"), "new".as_bytes(), access).unwrap();
             assert_eq!(fs::read(&path).unwrap(), b"new");
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, expected);
         }
@@ -110,7 +115,7 @@ mod tests {
         let [path, temporary, other] = ["file", "file.tmp", "other"].map(|name| dir.path().join(name));
         fs::write(&other, "other").unwrap();
         symlink(&other, &temporary).unwrap();
-        replace(&path, &temporary, b"new", Access::Private).unwrap();
+        replace(&path, &temporary, "new".as_bytes(), Access::Private).unwrap();
         assert_eq!(fs::read(&path).unwrap(), b"new");
         assert_eq!(fs::read(&other).unwrap(), b"other");
     }
@@ -119,7 +124,7 @@ mod tests {
     fn a_failure_leaves_no_temporary_file() {
         let dir = tempfile::tempdir().unwrap();
         let [missing, temporary] = ["missing", "missing.tmp"].map(|name| dir.path().join(name));
-        let error = replace(&missing, &temporary, b"new", Access::Unchanged).unwrap_err();
+        let error = replace(&missing, &temporary, "new".as_bytes(), Access::Unchanged).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
