@@ -3,7 +3,7 @@
 //! Each file is JSON of the form `{"format": 1, "data": …}`. It is replaced atomically, so a crash or a full disk
 //! leaves the previous contents. A file that this version cannot read is never replaced. All functions block.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
@@ -67,7 +67,7 @@ impl DataDir {
     /// Returns the directory at `path`, after checking that the file `probe` can be created and removed.
     fn if_writable(path: &Path, probe: &Path) -> Result<DataDir, DataDirError> {
         let failed = |action, error| DataDirError::Io { action, path: path.to_owned(), error };
-        match create_private(probe).map(drop).and_then(|()| fs::remove_file(probe)) {
+        match File::create(probe).map(drop).and_then(|()| fs::remove_file(probe)) {
             // A full disk must not keep the node down: what is stored can still be read.
             Err(error) if !is_full(&error) => Err(failed("write to", error)),
             _ => Ok(DataDir(path.to_owned())),
@@ -193,13 +193,6 @@ impl<T: Serialize + DeserializeOwned> DataFile<T> {
 
 fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-}
-
-fn create_private(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.write(true).create(true).truncate(true).open(path)
 }
 
 #[cfg(test)]
