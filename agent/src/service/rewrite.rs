@@ -9,8 +9,8 @@ use piko_service::client::request::ServiceRequest;
 use piko_wire::failure::AgentFailure;
 use piko_wire::path::{has_parent_segment, strip_prefix};
 use piko_wire::rewrite::{
-    Url, forwarded_quote, is_http, map_bracketed, map_cookies, map_urls, map_values, replace_prefix,
-    same_host,
+    Url, forwarded_quote, is_http, is_within_domain, map_bracketed, map_cookies, map_urls, map_values,
+    replace_prefix, same_host,
 };
 
 /// The target of a WebDAV MOVE or COPY (RFC 4918, section 10.3).
@@ -312,7 +312,8 @@ impl ResponseRewriter {
             if value.contains("://") { self.url(value) } else { None }
         });
         // A cookie for the service's host, or a parent domain, becomes host-only.
-        let is_own = |domain: &str| is_local(domain) || self.own_hosts().any(|host| is_within(host, domain));
+        let is_own =
+            |domain: &str| is_local(domain) || self.own_hosts().any(|host| is_within_domain(host, domain));
         map_cookies(headers, is_own, |path| match self.path(path)? {
             // A cookie for `/api/` would not be sent to `/api` (RFC 6265, section 5.1.4).
             path if !self.stripped.is_empty() => Some(path.trim_end_matches('/').to_owned()),
@@ -377,14 +378,6 @@ impl ResponseRewriter {
     fn path(&self, path: &str) -> Option<String> {
         replace_prefix(path, &self.prefix, &self.stripped)
     }
-}
-
-/// Whether a host is the domain or one of its subdomains.
-fn is_within(host: &str, domain: &str) -> bool {
-    let host = host.to_ascii_lowercase();
-    let domain = domain.trim_start_matches('.').to_ascii_lowercase();
-    !domain.is_empty()
-        && host.strip_suffix(&domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 #[cfg(test)]
@@ -550,8 +543,11 @@ mod tests {
 
     #[test]
     fn cookie_domain_matches_subdomains() {
-        assert!(is_within("app.corp.example", "corp.example") && is_within("app.example", ".app.example"));
-        assert!(!is_within("app.example", "pp.example") && !is_within("app.example", ""));
+        assert!(
+            is_within_domain("app.corp.example", "corp.example")
+                && is_within_domain("app.example", ".app.example")
+        );
+        assert!(!is_within_domain("app.example", "pp.example") && !is_within_domain("app.example", ""));
     }
 
     #[test]

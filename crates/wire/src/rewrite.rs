@@ -87,6 +87,15 @@ pub fn same_host(one: &str, other: &str, scheme: &str) -> bool {
     one.strip_suffix(port).unwrap_or(one).eq_ignore_ascii_case(other.strip_suffix(port).unwrap_or(other))
 }
 
+/// Whether a host is the domain or one of its subdomains, ignoring case. The domain may start with a dot, as a
+/// cookie's does.
+pub fn is_within_domain(host: &str, domain: &str) -> bool {
+    let host = host.to_ascii_lowercase();
+    let domain = domain.trim_start_matches('.').to_ascii_lowercase();
+    !domain.is_empty()
+        && host.strip_suffix(&domain).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
+}
+
 /// Replaces the leading segments `from` of a path, which may have a query and a fragment. Returns `None` if the path
 /// does not start with them.
 pub fn replace_prefix(path: &str, from: &str, to: &str) -> Option<String> {

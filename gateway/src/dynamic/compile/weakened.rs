@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use piko_policy::config::qualify;
 use piko_policy::{PatternMap, normal_domain};
 use piko_wire::TenantId;
+use piko_wire::rewrite::is_within_domain;
 
 use super::claims::{Address, CLOSED, CLOSED_TENANT};
 use super::scope::{spans_tenants, tenant_of};
@@ -75,20 +76,16 @@ impl Overlay {
         });
         let is_served = |domain: &&String| {
             (proxy.domains.is_empty() && !self.file().dynamic.store)
-                || proxy.domains.iter().any(|own| is_within(domain, own))
+                || proxy
+                    .domains
+                    .iter()
+                    .any(|own| is_within_domain(&normal_domain(domain), &normal_domain(own)))
         };
         let released = deleted.into_iter().flat_map(|tenant| &tenant.domains).filter(is_served);
         let change =
             |domain| format!("is removed, so hosts under {domain} now select the default tenant's endpoints");
         released.map(|domain| finding(key.config_key(), "*", change(domain))).collect()
     }
-}
-
-/// Whether `domain` is `parent` or one of its subdomains.
-fn is_within(domain: &str, parent: &str) -> bool {
-    let domain = normal_domain(domain);
-    let labels = domain.strip_suffix(&normal_domain(parent));
-    labels.is_some_and(|labels| labels.is_empty() || labels.ends_with('.'))
 }
 
 impl<'o> Side<'o> {
