@@ -8,7 +8,7 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use piko_auth::sign;
-use piko_units::file::{self, Access};
+use piko_units::file;
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 
@@ -46,36 +46,8 @@ pub(crate) fn write_all_new(files: &[(&Path, &str, bool)]) -> anyhow::Result<()>
     Ok(())
 }
 
-fn exists_message(path: &Path) -> String {
+pub(crate) fn exists_message(path: &Path) -> String {
     format!("{} already exists and may be in use: choose another file", path.display())
-}
-
-/// Writes a token. An existing token is replaced atomically, since agents read the file when they connect, and keeps
-/// its owner and the access of its group. Any other existing file is an error.
-pub(crate) fn write_token(path: &Path, text: &str) -> anyhow::Result<()> {
-    if !path.exists() {
-        return write_new(path, text, true);
-    }
-    let is_token = |old: String| old.trim().is_empty() || sign::read(&old).is_ok();
-    if file::is_stream(path) || !file::read_text(path).is_ok_and(is_token) {
-        bail!(exists_message(path));
-    }
-    // A rename would replace a symbolic link instead of its target.
-    let path = &std::fs::canonicalize(path).with_context(|| format!("write {}", path.display()))?;
-    let temporary = path.with_added_extension(format!("new-{}", std::process::id()));
-    let permissions = || std::fs::metadata(path).map(|metadata| metadata.permissions()).ok();
-    let before = permissions();
-    file::replace(path, &temporary, text.as_bytes(), Access::NotPublic)
-        .with_context(|| format!("write {}", path.display()))?;
-    if permissions() != before {
-        let _ = writeln!(
-            std::io::stderr(),
-            "warning: {} is now readable only by its owner; if an agent runs as another user, make that user the \
-             file's owner, or give the file that user's group and mode 640",
-            path.display()
-        );
-    }
-    Ok(())
 }
 
 /// Creates a file, failing if it exists. `private` makes it readable only by its owner; on Windows it inherits the
@@ -115,8 +87,6 @@ pub(crate) fn parse_lifetime(text: &str) -> Result<std::time::Duration, String> 
 mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
-    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-
     use super::*;
 
     #[test]
@@ -129,45 +99,6 @@ mod tests {
         assert!(again.contains("already exists"), "{again}");
         assert_eq!(read(file.to_str().unwrap()).unwrap(), "one");
         assert!(random().unwrap().len() >= 32 && random().unwrap() != random().unwrap());
-    }
-
-    /// Allows unattended renewal, as from `cron`.
-    #[test]
-    fn a_token_replaces_a_token_and_nothing_else() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("agent.token");
-        let key = dir.path().join("key");
-        let token =
-            |claims: &str| format!("eyJhbGciOiJIUzI1NiJ9.{}.c2lnbmVk\n", URL_SAFE_NO_PAD.encode(claims));
-        write_token(&file, &token("{}")).unwrap();
-        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o640)).unwrap();
-        write_token(&file, &token(r#"{"exp":1}"#)).unwrap();
-        assert_eq!(std::fs::read_to_string(&file).unwrap(), token(r#"{"exp":1}"#));
-        assert_eq!(
-            std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
-            0o640,
-            "permissions are preserved"
-        );
-        std::fs::write(&key, "a secret").unwrap();
-        assert!(write_token(&key, &token("{}")).unwrap_err().to_string().contains("already exists"));
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2, "no temporary file remains");
-        let link = dir.path().join("link");
-        std::os::unix::fs::symlink(&file, &link).unwrap();
-        write_token(&link, &token("{}")).unwrap();
-        assert_eq!(std::fs::read_to_string(&file).unwrap(), token("{}"), "a link's target is replaced");
-    }
-
-    #[test]
-    fn a_new_token_is_not_readable_by_all_users() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("agent.token");
-        let token = "eyJhbGciOiJIUzI1NiJ9.e30.c2lnbmVk\n";
-        for old in ["", token] {
-            std::fs::write(&file, old).unwrap();
-            std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
-            write_token(&file, token).unwrap();
-            assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600, "{old:?}");
-        }
     }
 
     /// An existing private key must not end up next to the public key of a different pair.

@@ -1,5 +1,6 @@
 //! The `piko token` command: key generation, and signing, decoding, verification and revocation of tokens.
 
+mod file;
 mod key;
 mod new;
 mod revocations;

@@ -88,7 +88,7 @@ pub(super) fn run(args: &Args) -> anyhow::Result<ExitCode> {
     }
     let token = signer.sign(&claims(args)?, args.kid.clone())?;
     match &args.out {
-        Some(file) => secrets::write_token(Path::new(file), &format!("{token}\n"))?,
+        Some(file) => super::file::write(Path::new(file), &format!("{token}\n"))?,
         None => process::print(format!("{token}\n").as_bytes())?,
     }
     Ok(ExitCode::SUCCESS)

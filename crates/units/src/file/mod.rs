@@ -23,7 +23,7 @@ use std::sync::{Mutex, PoisonError};
 pub use fingerprint::Fingerprint;
 use path::is_stdin;
 pub use path::{expand_home, is_stream};
-pub use replace::{Access, replace};
+pub use replace::{Access, replace, replace_with};
 
 /// Default size limit in bytes. The largest ordinary input, a system CA bundle, is about 250 KiB.
 pub const MAX_SIZE: u64 = 4 << 20;

@@ -12,9 +12,6 @@ pub enum Access {
     Private,
     /// The file must exist already. It keeps its permissions, and its owner if this process may change owners.
     Unchanged,
-    /// Like `Unchanged`, but for a secret: a file that was open to all users is then open only to its owner. So is one
-    /// whose group cannot be kept, since the group's permissions would go to other people.
-    NotPublic,
 }
 
 /// Replaces the file at `path` in one step, so that a reader, a crash or a full disk never meets partial contents.
@@ -25,28 +22,38 @@ pub enum Access {
 /// # Errors
 /// If a step fails. The file at `path` is then unchanged, and `temporary` is removed.
 pub fn replace(path: &Path, temporary: &Path, contents: impl Read, access: Access) -> io::Result<()> {
-    let replaced = write_and_rename(path, temporary, contents, access);
+    replace_with(path, temporary, contents, |file| match access {
+        Access::Private => Ok(()),
+        Access::Unchanged => copy_access(path, file),
+    })
+}
+
+/// Replaces a file like [`replace`], but lets `set_access` decide who may read it, and returns that function's result.
+/// Until then, only its owner may read the new file.
+///
+/// # Errors
+/// See [`replace`].
+pub fn replace_with<T>(
+    path: &Path,
+    temporary: &Path,
+    mut contents: impl Read,
+    set_access: impl FnOnce(&File) -> io::Result<T>,
+) -> io::Result<T> {
+    let write_and_rename = || {
+        let mut file = create_private(temporary)?;
+        io::copy(&mut contents, &mut file)?;
+        let result = set_access(&file)?;
+        file.sync_all()?;
+        drop(file);
+        fs::rename(temporary, path)?;
+        Ok(result)
+    };
+    let replaced = write_and_rename();
     if replaced.is_err() {
         // This frees the space of a partial write. The file may never have been created.
         let _ = fs::remove_file(temporary);
     }
     replaced
-}
-
-fn write_and_rename(
-    path: &Path,
-    temporary: &Path,
-    mut contents: impl Read,
-    access: Access,
-) -> io::Result<()> {
-    let mut file = create_private(temporary)?;
-    io::copy(&mut contents, &mut file)?;
-    if access != Access::Private {
-        copy_access(path, &file, access)?;
-    }
-    file.sync_all()?;
-    drop(file);
-    fs::rename(temporary, path)
 }
 
 fn create_private(path: &Path) -> io::Result<File> {
@@ -62,25 +69,16 @@ fn create_private(path: &Path) -> io::Result<File> {
     options.write(true).create_new(true).open(path)
 }
 
-#[cfg(unix)]
-fn copy_access(original: &Path, file: &File, access: Access) -> io::Result<()> {
-    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
-
+fn copy_access(original: &Path, file: &File) -> io::Result<()> {
     let metadata = fs::metadata(original)?;
-    // A member of the group may set it, but only root can change the owner, so each is tried by itself.
-    let has_same_group = fchown(file, None, Some(metadata.gid())).is_ok();
-    let _ = fchown(file, Some(metadata.uid()), None);
-
-    let mut mode = metadata.mode();
-    if access == Access::NotPublic && (mode & 0o007 != 0 || !has_same_group) {
-        mode &= 0o700;
+    file.set_permissions(metadata.permissions())?;
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::{MetadataExt as _, fchown};
+        // Only root can change the owner, and other users do not need to.
+        let _ = fchown(file, Some(metadata.uid()), Some(metadata.gid()));
     }
-    file.set_permissions(fs::Permissions::from_mode(mode))
-}
-
-#[cfg(not(unix))]
-fn copy_access(original: &Path, file: &File, _access: Access) -> io::Result<()> {
-    file.set_permissions(fs::metadata(original)?.permissions())
+    Ok(())
 }
 
 #[cfg(unix)]
@@ -95,14 +93,9 @@ mod tests {
     fn access_decides_the_mode_of_the_new_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        for (access, before, expected) in [
-            (Access::Private, 0o644, 0o600),
-            (Access::Unchanged, 0o644, 0o644),
-            (Access::NotPublic, 0o644, 0o600),
-            (Access::NotPublic, 0o640, 0o640),
-        ] {
+        for (access, expected) in [(Access::Private, 0o600), (Access::Unchanged, 0o644)] {
             fs::write(&path, "old").unwrap();
-            fs::set_permissions(&path, fs::Permissions::from_mode(before)).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
             replace(&path, &dir.path().join("file.tmp"), "new".as_bytes(), access).unwrap();
             assert_eq!(fs::read(&path).unwrap(), b"new");
             assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, expected);
