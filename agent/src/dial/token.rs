@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use piko_net::LogThrottle;
 use piko_units::{Invalid, file, unix_time};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -32,6 +33,9 @@ const COMMAND_REUSE: Duration = Duration::from_secs(2);
 /// How long handshakes use the last token after a failure, so that they do not all wait for a provider that hangs.
 const PROVIDER_BACKOFF: Duration = Duration::from_secs(5);
 
+/// The limit on warnings about an unusable token file, which every tunnel polls.
+static UNUSABLE_FILE_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(600));
+
 /// A function of the embedding program that fetches a token.
 pub(crate) type Provider = Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
@@ -53,8 +57,7 @@ impl Source {
     pub(crate) fn renewal(&self) -> Option<String> {
         match self {
             Source::Configured(_) => None,
-            // A missing or empty file is probably being replaced.
-            Source::File(path) => read(path).ok().flatten(),
+            Source::File(path) => read_renewal(path),
             Source::Set(token) | Source::Provider(_, token) => token.clone(),
         }
     }
@@ -205,8 +208,31 @@ fn expiry(token: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds).ok()
 }
 
+/// Reads the token for open tunnels. A file that cannot be used causes a warning, because the next sign of it would be
+/// an outage when the previous token expires.
+fn read_renewal(path: &Path) -> Option<String> {
+    match read(path) {
+        Ok(token) => token,
+        // A missing file is probably being replaced, like an empty one.
+        Err(AgentError::TokenFile(error)) if error.kind() == io::ErrorKind::NotFound => None,
+        Err(error) => {
+            if UNUSABLE_FILE_LOG.should_log() {
+                warn!(%error, "cannot renew the token; open tunnels keep the previous one until it expires");
+            }
+            None
+        }
+    }
+}
+
 fn read(path: &Path) -> Result<Option<String>, AgentError> {
-    let text = file::read_secret(path).map_err(AgentError::TokenFile)?;
+    // Errors do not name the path, which may be a token that was pasted in its place.
+    let text = file::read_secret(path).map_err(|error| match error.kind() {
+        kind @ io::ErrorKind::PermissionDenied => {
+            let message = format!("{error}; let the user that runs the agent read the file");
+            AgentError::TokenFile(io::Error::new(kind, message))
+        }
+        _ => AgentError::TokenFile(error),
+    })?;
     parse(&text).map_err(|message| AgentError::TokenFile(io::Error::new(io::ErrorKind::InvalidData, message)))
 }
 

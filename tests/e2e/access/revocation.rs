@@ -321,6 +321,8 @@ async fn tcp_connection_outlives_a_renewed_token() {
     logs(&agent, "token renewed").await;
     write_token("third", "other", now() + 3600);
     logs(&agent, "endpoint_not_permitted").await;
+    setup.write("agent", "not a token\nbut two lines");
+    logs(&agent, "cannot renew the token").await;
     assert!(setup.token(&node, &["revoke", "--id", "first"]).status.success());
     tokio::time::sleep(Duration::from_secs((first_expiry + 1).saturating_sub(now()))).await;
     assert!(within("the echo", echoes(&mut stream)).await, "the first token no longer matters");
