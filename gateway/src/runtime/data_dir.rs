@@ -53,7 +53,7 @@ impl DataDir {
     /// Creates the directory if necessary, and checks that it is writable.
     pub(crate) fn open(path: &Path) -> Result<DataDir, DataDirError> {
         DataDir(path.to_owned()).create()?;
-        DataDir::if_writable(path, &path.join("probe.tmp"))
+        DataDir::if_writable(path, path)
     }
 
     /// Checks that [`DataDir::open`] would succeed. It does not create the directory, because another user may run the
@@ -61,13 +61,15 @@ impl DataDir {
     pub(crate) fn inspect(path: &Path) -> Result<DataDir, DataDirError> {
         let existing =
             path.ancestors().find(|path| path.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
-        DataDir::if_writable(path, &existing.join(format!("piko-probe-{:x}.tmp", rand::random::<u64>())))
+        DataDir::if_writable(path, existing)
     }
 
-    /// Returns the directory at `path`, after checking that the file `probe` can be created and removed.
-    fn if_writable(path: &Path, probe: &Path) -> Result<DataDir, DataDirError> {
+    /// Returns the directory at `path`, after checking that a file can be created and removed in `existing`, which is
+    /// that directory or its nearest ancestor.
+    fn if_writable(path: &Path, existing: &Path) -> Result<DataDir, DataDirError> {
+        let probe = existing.join(format!("piko-probe-{:x}.tmp", rand::random::<u64>()));
         let failed = |action, error| DataDirError::Io { action, path: path.to_owned(), error };
-        match File::create(probe).map(drop).and_then(|()| fs::remove_file(probe)) {
+        match File::create_new(&probe).map(drop).and_then(|()| fs::remove_file(&probe)) {
             // A full disk must not keep the node down: what is stored can still be read.
             Err(error) if !is_full(&error) => Err(failed("write to", error)),
             _ => Ok(DataDir(path.to_owned())),
@@ -213,6 +215,18 @@ mod tests {
         fs::create_dir(file.path.with_extension("tmp")).unwrap();
         assert!(matches!(file.write(&vec![2]), Err(DataDirError::Io { .. })));
         assert_eq!(file.read().unwrap(), Some(vec![1]));
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn opening_changes_no_file_in_the_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let target = root.path().join("target");
+        fs::write(&target, "precious").unwrap();
+        std::os::unix::fs::symlink(&target, root.path().join("probe.tmp")).unwrap();
+        DataDir::open(root.path()).unwrap();
+        assert_eq!(fs::read_to_string(&target).unwrap(), "precious");
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 2);
     }
 
     #[test]
