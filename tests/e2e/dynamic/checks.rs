@@ -157,7 +157,7 @@ async fn a_copied_key_and_a_released_domain_are_reported() {
     let copied = call(node, "PUT /config/tenants/copy", &tenant("copy.test")).await;
     assert!(copied["warnings"].to_string().contains("same upstream.auth as acme"), "{copied}");
     let deleted = call(node, "DELETE /config/tenants/acme", "").await;
-    assert!(deleted["weakened_guards"].to_string().contains("under acme.test"), "{deleted}");
+    assert!(deleted["weakened_guards"].to_string().contains("at or under acme.test"), "{deleted}");
 }
 
 #[tokio::test]

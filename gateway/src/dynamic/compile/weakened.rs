@@ -82,8 +82,9 @@ impl Overlay {
                     .any(|own| is_within_domain(&normal_domain(domain), &normal_domain(own)))
         };
         let released = deleted.into_iter().flat_map(|tenant| &tenant.domains).filter(is_served);
-        let change =
-            |domain| format!("is removed, so hosts under {domain} now select the default tenant's endpoints");
+        let change = |domain| {
+            format!("is removed, so hosts at or under {domain} now select the default tenant's endpoints")
+        };
         released.map(|domain| finding(key.config_key(), "*", change(domain))).collect()
     }
 }
