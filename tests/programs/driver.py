@@ -107,7 +107,8 @@ def missing(module):
 def certificates(work):
     """An authority and a certificate for all names. Whoever asks the system whom to trust trusts it, too."""
     new = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
-    common.sh(["openssl", "req", "-x509", *new, "-keyout", str(work / "ca.key"), "-out", str(work / "ca.pem"), "-subj", "/CN=test authority"])
+    common.sh(["openssl", "req", "-x509", *new, "-keyout", str(work / "ca.key"), "-out", str(work / "ca.pem"), "-subj", "/CN=test authority",
+               "-addext", "keyUsage=critical,keyCertSign"])
     common.sh(["openssl", "req", "-x509", *new, "-CA", str(work / "ca.pem"), "-CAkey", str(work / "ca.key"), "-keyout", str(work / "node.key"),
                "-out", str(work / "node.pem"), "-subj", f"/CN={DOMAIN}", "-addext", "basicConstraints=critical,CA:false",
                "-addext", f"subjectAltName=DNS:*.{DOMAIN},IP:127.0.0.5"])
