@@ -58,7 +58,7 @@ async def command(*args):
     """Runs an admin command against the first host. Returns its exit code and output, with stderr if it failed."""
     token = lab.scratch / "admin.token"
     token.touch(0o600)
-    token.write_text(lab.token(guards.KEY, {"exp": 2**32}))
+    token.write_text(lab.token(guards.KEY, {"exp": 2**32, "piko": {"admin": "write"}}))
     flags = [f"--server.url=http://{hosts.address(1)}:{hosts.ADMIN}", f"--token-file={token}"]
     process = await asyncio.create_subprocess_exec(
         lab.PIKO, *args, *flags, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
