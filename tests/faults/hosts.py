@@ -67,6 +67,15 @@ def prepare():
         ip("link", "add", "br0", "type", "bridge")
         ip("addr", "add", f"{OURS}/24", "dev", "br0")
         ip("link", "set", "br0", "up")
+    unplug_all()
+
+
+def unplug_all() -> None:
+    """Removes the hosts of earlier cases. A closing socket keeps its namespace alive, which then answers for its address."""
+    for port in json.loads(subprocess.check_output(["ip", "-json", "link", "show", "master", "br0"])):
+        # The namespace may vanish meanwhile, together with its port.
+        subprocess.run(["ip", "link", "delete", port["ifname"]], capture_output=True)
+    ip("neigh", "flush", "dev", "br0")
 
 
 async def cluster():

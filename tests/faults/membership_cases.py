@@ -83,8 +83,6 @@ async def host_ready(number):
 
 async def start_hosts(count):
     hosts.prepare()
-    # Earlier cases had other hosts at these addresses.
-    hosts.ip("neigh", "flush", "dev", "br0")
     nodes = {number: await hosts.plugged(number, *HOST_FLAGS) for number in hosts.NUMBERS[:count]}
     for number in nodes:
         await lab.until(f"node {number} is ready", lambda number=number: host_ready(number))
