@@ -60,5 +60,6 @@ fn sets_secret(line: &str) -> bool {
 pub(super) fn replace(config: &Path, text: &str) -> anyhow::Result<()> {
     let temporary = config.with_added_extension("new");
     file::replace(config, &temporary, text.as_bytes(), Access::Unchanged)
-        .with_context(|| format!("write {}", config.display()))
+        .with_context(|| format!("write {}", config.display()))?;
+    Ok(())
 }

@@ -78,7 +78,8 @@ impl Cache {
         let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
         let checksum = Sha256::digest(&compiled);
         let contents = checksum.as_slice().chain(compiled.as_slice());
-        file::replace(&path, &temporary, contents, Access::Private)
+        file::replace(&path, &temporary, contents, Access::Private)?;
+        Ok(())
     }
 
     /// Deletes files unused for [`RETENTION`], except those of the `running` digests. Errors are ignored.

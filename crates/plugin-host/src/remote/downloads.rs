@@ -51,5 +51,6 @@ fn write_atomically(path: &Path, component: &[u8]) -> io::Result<()> {
         builder.recursive(true).create(dir)?;
     }
     let temporary = path.with_extension(format!("{:016x}.tmp", rand::random::<u64>()));
-    file::replace(path, &temporary, component, Access::Private)
+    file::replace(path, &temporary, component, Access::Private)?;
+    Ok(())
 }

@@ -9,6 +9,7 @@
 //!
 //! [`replace`] is the counterpart for writing a file that others may be reading.
 
+mod access;
 mod encoding;
 mod fingerprint;
 mod path;
@@ -20,10 +21,11 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+pub use access::{Access, Kept};
 pub use fingerprint::Fingerprint;
 use path::is_stdin;
 pub use path::{expand_home, is_stream};
-pub use replace::{Access, replace, replace_with};
+pub use replace::replace;
 
 /// Default size limit in bytes. The largest ordinary input, a system CA bundle, is about 250 KiB.
 pub const MAX_SIZE: u64 = 4 << 20;

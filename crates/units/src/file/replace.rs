@@ -4,15 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::path::Path;
 
-/// Who may read a file after [`replace`] has written it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Access {
-    /// Only the owner may read the file. On Windows, it inherits the permissions of its directory.
-    Private,
-    /// The file must exist already. It keeps its permissions, and its owner if this process may change owners.
-    Unchanged,
-}
+use super::access::{self, Access, Kept};
 
 /// Replaces the file at `path` in one step, so that a reader, a crash or a full disk never meets partial contents.
 ///
@@ -21,32 +13,15 @@ pub enum Access {
 ///
 /// # Errors
 /// If a step fails. The file at `path` is then unchanged, and `temporary` is removed.
-pub fn replace(path: &Path, temporary: &Path, contents: impl Read, access: Access) -> io::Result<()> {
-    replace_with(path, temporary, contents, |file| match access {
-        Access::Private => Ok(()),
-        Access::Unchanged => copy_access(path, file),
-    })
-}
-
-/// Replaces a file like [`replace`], but lets `set_access` decide who may read it, and returns that function's result.
-/// Until then, only its owner may read the new file.
-///
-/// # Errors
-/// See [`replace`].
-pub fn replace_with<T>(
-    path: &Path,
-    temporary: &Path,
-    mut contents: impl Read,
-    set_access: impl FnOnce(&File) -> io::Result<T>,
-) -> io::Result<T> {
-    let write_and_rename = || {
+pub fn replace(path: &Path, temporary: &Path, mut contents: impl Read, access: Access) -> io::Result<Kept> {
+    let mut write_and_rename = || {
         let mut file = create_private(temporary)?;
         io::copy(&mut contents, &mut file)?;
-        let result = set_access(&file)?;
+        let kept = access::apply(access, path, &file)?;
         file.sync_all()?;
         drop(file);
         fs::rename(temporary, path)?;
-        Ok(result)
+        Ok(kept)
     };
     let replaced = write_and_rename();
     if replaced.is_err() {
@@ -69,18 +44,6 @@ fn create_private(path: &Path) -> io::Result<File> {
     options.write(true).create_new(true).open(path)
 }
 
-fn copy_access(original: &Path, file: &File) -> io::Result<()> {
-    let metadata = fs::metadata(original)?;
-    file.set_permissions(metadata.permissions())?;
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::{MetadataExt as _, fchown};
-        // Only root can change the owner, and other users do not need to.
-        let _ = fchown(file, Some(metadata.uid()), Some(metadata.gid()));
-    }
-    Ok(())
-}
-
 #[cfg(unix)]
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test may panic")]
@@ -93,7 +56,9 @@ mod tests {
     fn access_decides_the_mode_of_the_new_file() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
-        for (access, expected) in [(Access::Private, 0o600), (Access::Unchanged, 0o644)] {
+        for (access, expected) in
+            [(Access::Private, 0o600), (Access::Unchanged, 0o644), (Access::UnchangedUnlessPublic, 0o600)]
+        {
             fs::write(&path, "old").unwrap();
             fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
             replace(&path, &dir.path().join("file.tmp"), "new".as_bytes(), access).unwrap();
