@@ -542,15 +542,6 @@ mod tests {
     }
 
     #[test]
-    fn cookie_domain_matches_subdomains() {
-        assert!(
-            is_within_domain("app.corp.example", "corp.example")
-                && is_within_domain("app.example", ".app.example")
-        );
-        assert!(!is_within_domain("app.example", "pp.example") && !is_within_domain("app.example", ""));
-    }
-
-    #[test]
     fn every_header_that_states_the_origin_agrees_with_the_host() {
         let sent = [
             ("origin", "https://public.example", "http://localhost:8888"),

@@ -181,6 +181,14 @@ pub fn map_cookies(
 mod tests {
     use super::*;
 
+    #[test]
+    fn a_domain_contains_itself_and_its_subdomains() {
+        assert!(is_within_domain("app.corp.example", "corp.example"));
+        assert!(is_within_domain("app.example", ".app.example"));
+        assert!(!is_within_domain("app.example", "pp.example"));
+        assert!(!is_within_domain("app.example", ""));
+    }
+
     fn restored(prefix: &str, host: &str, name: &'static str, value: &str) -> String {
         let mut headers = HeaderMap::new();
         // Not only the first value is mapped.
