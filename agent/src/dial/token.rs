@@ -10,7 +10,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use piko_net::LogThrottle;
 use piko_units::{Invalid, file, unix_time};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -33,9 +32,6 @@ const COMMAND_REUSE: Duration = Duration::from_secs(2);
 /// How long handshakes use the last token after a failure, so that they do not all wait for a provider that hangs.
 const PROVIDER_BACKOFF: Duration = Duration::from_secs(5);
 
-/// The limit on warnings about an unusable token file, which every tunnel polls.
-static UNUSABLE_FILE_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(600));
-
 /// A function of the embedding program that fetches a token.
 pub(crate) type Provider = Arc<dyn Fn() -> BoxFuture<'static, Result<String, String>> + Send + Sync>;
 
@@ -54,11 +50,14 @@ pub(crate) enum Source {
 
 impl Source {
     /// Returns the token that open tunnels should switch to, if any.
-    pub(crate) fn renewal(&self) -> Option<String> {
+    ///
+    /// # Errors
+    /// Fails if the token file cannot be used.
+    pub(crate) fn renewal(&self) -> Result<Option<String>, AgentError> {
         match self {
-            Source::Configured(_) => None,
-            Source::File(path) => read_renewal(path),
-            Source::Set(token) | Source::Provider(_, token) => token.clone(),
+            Source::Configured(_) => Ok(None),
+            Source::File(path) => read(path),
+            Source::Set(token) | Source::Provider(_, token) => Ok(token.clone()),
         }
     }
 }
@@ -206,22 +205,6 @@ fn expiry(token: &str) -> Option<Duration> {
     let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     let seconds = serde_json::from_slice::<serde_json::Value>(&claims).ok()?.get("exp")?.as_f64()?;
     Duration::try_from_secs_f64(seconds).ok()
-}
-
-/// Reads the token for open tunnels. A file that cannot be used causes a warning, because the next sign of it would be
-/// an outage when the previous token expires.
-fn read_renewal(path: &Path) -> Option<String> {
-    match read(path) {
-        Ok(token) => token,
-        // A missing file is probably being replaced, like an empty one.
-        Err(AgentError::TokenFile(error)) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => {
-            if UNUSABLE_FILE_LOG.should_log() {
-                warn!(%error, "cannot renew the token; open tunnels keep the previous one until it expires");
-            }
-            None
-        }
-    }
 }
 
 fn read(path: &Path) -> Result<Option<String>, AgentError> {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use piko_net::LogThrottle;
 use piko_tunnel::control::{BearerToken, Message};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -16,6 +17,13 @@ use crate::dial::token::Source;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a refused token is sent again. The node may not have had its key yet.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
+
+/// The number of consecutive polls that may fail without a warning. A file is briefly missing or empty while some
+/// programs replace it.
+const TOLERATED_FAILURES: u32 = 1;
+
+/// The limit on warnings about an unusable token file, which every tunnel polls.
+static UNUSABLE_FILE_LOG: LogThrottle = LogThrottle::new(Duration::from_secs(600));
 
 /// The renewal state of one tunnel.
 pub(crate) struct Renewal {
@@ -30,6 +38,8 @@ pub(crate) struct Renewal {
     reported: bool,
     /// When to send a refused token again.
     retry_at: Option<Instant>,
+    /// The number of consecutive polls at which the token file was unusable.
+    failures: u32,
 }
 
 impl Renewal {
@@ -44,6 +54,7 @@ impl Renewal {
             changed: false,
             reported: false,
             retry_at: None,
+            failures: 0,
         }
     }
 
@@ -71,12 +82,31 @@ impl Renewal {
         if changed { self.poll() } else { None }
     }
 
+    /// Reads the token. A file that stays unusable causes a warning, because the next sign of it would be an outage
+    /// when the previous token expires.
+    fn read(&mut self, source: &Source) -> Option<String> {
+        let had_token_file = matches!(source, Source::File(_)) && self.sent.is_some();
+        let error = match source.renewal() {
+            Ok(None) if had_token_file => "the token file is empty".to_owned(),
+            Ok(token) => {
+                self.failures = 0;
+                return token;
+            }
+            Err(error) => error.to_string(),
+        };
+        self.failures = self.failures.saturating_add(1);
+        if self.failures > TOLERATED_FAILURES && UNUSABLE_FILE_LOG.should_log() {
+            warn!(%error, "cannot renew the token; open tunnels keep the previous one until it expires");
+        }
+        None
+    }
+
     /// Reads the token, and returns its message if it is new or due for a retry.
     fn poll(&mut self) -> Option<Message> {
         let now = Instant::now();
         self.next_poll = now + POLL_INTERVAL;
         let source = self.source.as_mut()?.borrow_and_update().clone();
-        let token = source.renewal()?;
+        let token = self.read(&source)?;
         if self.sent.as_ref() != Some(&token) {
             self.changed = self.sent.is_some();
             self.sent = Some(token.clone());

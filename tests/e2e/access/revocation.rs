@@ -285,6 +285,27 @@ async fn revocation_closes_the_connections_of_a_client_on_every_node() {
 }
 
 #[tokio::test]
+async fn a_token_file_that_stays_missing_or_empty_causes_a_warning() {
+    let setup = Setup::new();
+    let node = Node::start(piko(), &[], &[&format!("--upstream.auth.hmac-secret-key={KEY}")]);
+    ready(&node).await;
+    let url = format!("http://{}", node.upstream);
+    let token_file = setup.path("agent");
+    let args = ["agent", "tcp", "db", "1", "--connect.url", &url, "--connect.token-file", &token_file];
+    for is_removed in [true, false] {
+        setup.write("agent", &sign(json!({ "piko": { "endpoints": ["db"] } })));
+        let agent = Program::start(piko(), &args.map(str::to_owned));
+        logs(&agent, "connected").await;
+        if is_removed {
+            std::fs::remove_file(&token_file).unwrap();
+        } else {
+            setup.write("agent", "");
+        }
+        logs(&agent, "cannot renew the token").await;
+    }
+}
+
+#[tokio::test]
 async fn tcp_connection_outlives_a_renewed_token() {
     let setup = Setup::new();
     let keys = ["upstream", "admin"].map(|port| format!("--{port}.auth.hmac-secret-key={KEY}"));
