@@ -29,7 +29,7 @@ pub struct ProxyPortConfig {
 /// Where a proxy listens.
 pub(crate) enum ProxyAddr {
     Tcp(LocalAddr),
-    Unix(PathBuf),
+    Unix(#[cfg_attr(not(unix), expect(dead_code, reason = "only Unix can bind the path"))] PathBuf),
 }
 
 impl ProxyAddr {
