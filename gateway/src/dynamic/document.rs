@@ -21,8 +21,8 @@ const MAX_TOMBSTONES: usize = if cfg!(test) { 4 } else { 10_000 };
 
 const ENDPOINTS: &str = "endpoints/";
 const TENANTS: &str = "tenants/";
-/// The prefix of the tombstones that record a deleted tenant's domains. They cannot collide with a tenant, because no
-/// ID has a slash, and release 0.4.0 keeps them like any other tombstone.
+/// The prefix of the tombstones that record the domains that tenants have lost. They cannot collide with a tenant,
+/// because no ID has a slash, and release 0.4.0 keeps them like any other tombstone.
 const FORMER_DOMAINS: &str = "tenants//";
 
 /// The key of an entry: `endpoints/NAME` or `tenants/ID`.
@@ -133,7 +133,7 @@ impl Document {
         self.records.iter().filter_map(|(key, record)| Some((key, record.json.as_ref()?)))
     }
 
-    /// Returns the domains of deleted tenants. Only a document in the store records them.
+    /// Returns the domains that tenants have lost. Only a document in the store records them.
     pub(crate) fn former_domains(&self) -> impl Iterator<Item = &str> {
         self.records
             .range(EntryKey(FORMER_DOMAINS.into())..)
@@ -147,7 +147,7 @@ impl Document {
         tombstones.filter_map(|(key, record)| Some((key.tenant_id()?, record.revision)))
     }
 
-    /// Records the domains of deleted tenants as part of the latest write.
+    /// Records the domains that tenants lose as part of the latest write.
     pub(super) fn with_former_domains(mut self, domains: impl IntoIterator<Item = String>) -> Document {
         for domain in domains {
             let tombstone = Record { revision: self.revision, json: None };

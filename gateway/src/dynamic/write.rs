@@ -373,14 +373,24 @@ fn shared_key_warning(overlay: &Overlay, key: &EntryKey) -> Option<String> {
     ))
 }
 
-/// Returns the domains of the tenants that `edits` deletes, if `proxy.domains` is empty. Their hosts would otherwise
-/// fall to the default tenant.
+/// Returns the domains that `edits` takes from tenants, by deleting a tenant or by changing its list. Their hosts would
+/// otherwise fall to the default tenant, or to the owner of a shorter domain.
 fn former_domains(running: &Overlay, edits: &Edits) -> Vec<String> {
-    let proxy = &running.config.proxy;
-    let deleted =
-        edits.iter().filter(|(key, json)| key.is_tenant() && json.is_none() && proxy.domains.is_empty());
-    let tenants = deleted.filter_map(|(key, _)| proxy.tenants.get(key.name()));
-    tenants.flat_map(|tenant| &tenant.domains).map(|domain| normal_domain(domain)).collect()
+    let mut former = Vec::new();
+    for (key, json) in edits.iter().filter(|(key, _)| key.is_tenant()) {
+        let Some(tenant) = running.config.proxy.tenants.get(key.name()) else { continue };
+        let kept = json.as_deref().map(listed_domains).unwrap_or_default();
+        let domains = tenant.domains.iter().map(|domain| normal_domain(domain));
+        former.extend(domains.filter(|domain| !kept.contains(domain)));
+    }
+    former
+}
+
+/// Returns the normalized domains in a tenant's entry, which has not been checked yet.
+fn listed_domains(json: &str) -> BTreeSet<String> {
+    let entry: serde_json::Value = serde_json::from_str(json).unwrap_or_default();
+    let domains = entry["proxy"]["domains"].as_array().into_iter().flatten();
+    domains.filter_map(serde_json::Value::as_str).map(normal_domain).collect()
 }
 
 /// Lists the entries that differ between two documents, sorted by key.

@@ -144,7 +144,7 @@ async fn the_tools_compile_the_document() {
 }
 
 #[tokio::test]
-async fn a_copied_key_and_a_released_domain_are_reported() {
+async fn a_copied_key_is_reported_and_a_recorded_domain_is_not() {
     require!("redis-server");
     let redis = Redis::start().await;
     let cluster = Cluster::with_store(1, &redis, json!({ "proxy": { "domains": ["test"] } })).await;
@@ -157,7 +157,7 @@ async fn a_copied_key_and_a_released_domain_are_reported() {
     let copied = call(node, "PUT /config/tenants/copy", &tenant("copy.test")).await;
     assert!(copied["warnings"].to_string().contains("same upstream.auth as acme"), "{copied}");
     let deleted = call(node, "DELETE /config/tenants/acme", "").await;
-    assert!(deleted["weakened_guards"].to_string().contains("at or under acme.test"), "{deleted}");
+    assert!(!deleted["weakened_guards"].to_string().contains("acme.test"), "{deleted}");
 }
 
 #[tokio::test]

@@ -86,6 +86,34 @@ async fn the_domain_of_a_deleted_tenant_reaches_no_anonymous_agent() {
 }
 
 #[tokio::test]
+async fn a_domain_that_a_tenant_loses_does_not_fall_to_the_domain_around_it() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(2, &redis, json!({ "proxy": { "domains": ["test"] } })).await;
+    let _agent = cluster.agent(&["acme", "dropped", "shop"], &[]);
+    let writer = &cluster.nodes[0];
+    call(writer, "PUT /config/tenants/acme", "{proxy: {domains: [acme.test, Dropped.test]}}").await;
+    call(writer, "PUT /config/tenants/acme", "{proxy: {domains: [acme.test]}}").await;
+    call(writer, "DELETE /config/tenants/acme", "").await;
+    for node in &cluster.nodes {
+        for name in ["acme", "dropped", "shop"] {
+            reaches(node, name, "200").await;
+        }
+        for host in ["acme.test", "dropped.test", "shop.acme.test"] {
+            assert_eq!(outcome_with(node, &[("host", host)]).await, "missing_endpoint", "{host}");
+            let by_name = [("host", host), ("x-piko-endpoint", "shop")];
+            assert_eq!(outcome_with(node, &by_name).await, "missing_endpoint", "{host}");
+        }
+        assert_eq!(outcome_with(node, &[("host", "shop.test")]).await, "200");
+    }
+
+    call(writer, "PUT /config/endpoints/acme", "{hosts: [acme.test]}").await;
+    for node in &cluster.nodes {
+        assert_eq!(outcome_with(node, &[("host", "acme.test")]).await, "200", "an entry can take the host");
+    }
+}
+
+#[tokio::test]
 async fn a_write_that_contests_an_agents_claim_is_refused_until_an_entry_holds_it() {
     require!("redis-server");
     let redis = Redis::start().await;

@@ -53,6 +53,22 @@ fn document(endpoints: &str) -> String {
 }
 
 #[tokio::test]
+async fn a_guarded_domain_that_the_document_releases_is_reported() {
+    require!("nginx");
+    let tenant = json!({ "domains": ["acme.test"], "auth": { "hmac_secret_key": "the-secret-of-the-clients-of-acme-0" } });
+    let mut origin = Origin::new(&json!({ "proxy": { "tenants": { "acme": tenant } } }).to_string());
+    origin.start().await;
+    let mut config = origin.config();
+    config["proxy"] = json!({ "domains": ["test"] });
+    let cluster = Cluster::start(1, config).await;
+    origin.write("piko.yaml", "{}");
+    eventually("the node warns", || async {
+        cluster.nodes[0].program.log().contains("at or under acme.test").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn nodes_follow_the_document_and_keep_the_last_good_one() {
     require!("nginx");
     let mut origin = Origin::new(&document(&format!("shop: {PRIVATE}")));

@@ -1,6 +1,6 @@
 //! The domains whose subdomains name endpoints, and the tenants that own them.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -14,42 +14,47 @@ use crate::failure::Failure;
 /// The domains whose subdomains name endpoints, and the tenants that own them.
 #[derive(Debug, Clone, Default)]
 pub struct Domains {
-    /// The owner of each lowercase domain, where `None` is the default tenant.
-    owners: Arc<HashMap<String, Option<TenantId>>>,
+    /// The owner of each lowercase domain.
+    owners: Arc<HashMap<String, DomainOwner>>,
     /// Whether `proxy.domains` is set, so that hosts outside these domains do not name an endpoint.
     restricted: bool,
-    /// The domains of deleted tenants. Unless one of `owners` covers it, a host under them names no endpoint.
-    former: Arc<HashSet<String>>,
     /// Whether a host of the form `PORT--NAME` names a port of the endpoint `NAME` (`proxy.port_hosts`).
     pub(crate) port_hosts: bool,
+}
+
+/// Whose endpoints the hosts of a domain select.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum DomainOwner {
+    DefaultTenant,
+    Tenant(TenantId),
+    /// The domain was a tenant's. Its visitors still mean that tenant, so its hosts select nobody else's endpoints.
+    Former,
 }
 
 impl Domains {
     /// Indexes the domains by their owners. `domains` is `proxy.domains`, with optional leading dots, and allows all
     /// hosts if it is empty. `tenants` lists each tenant's domains.
     pub fn new<'d>(domains: &[String], tenants: impl IntoIterator<Item = (TenantId, &'d [String])>) -> Self {
-        let mut owners: HashMap<_, _> = domains.iter().map(|domain| (normal_domain(domain), None)).collect();
+        let mut owners = HashMap::new();
+        for domain in domains {
+            owners.insert(normal_domain(domain), DomainOwner::DefaultTenant);
+        }
         for (tenant, domains) in tenants {
-            owners.extend(domains.iter().map(|domain| (normal_domain(domain), Some(tenant.clone()))));
+            for domain in domains {
+                owners.insert(normal_domain(domain), DomainOwner::Tenant(tenant.clone()));
+            }
         }
-        Domains { owners: Arc::new(owners), restricted: !domains.is_empty(), ..Domains::default() }
+        Domains { owners: Arc::new(owners), restricted: !domains.is_empty(), port_hosts: false }
     }
 
-    /// Keeps the hosts of deleted tenants from selecting an endpoint by their first label. The domains must be
-    /// normalized.
+    /// Adds the domains that tenants once had, which must be normalized. A domain that has an owner now keeps it.
     #[must_use]
-    pub fn with_former<'d>(self, domains: impl Iterator<Item = &'d str>) -> Self {
-        Domains { former: Arc::new(domains.map(str::to_owned).collect()), ..self }
-    }
-
-    /// Whether the host is a deleted tenant's domain, or under one.
-    fn is_former(&self, host: &str) -> bool {
-        if self.former.is_empty() {
-            return false;
+    pub fn with_former<'d>(mut self, domains: impl Iterator<Item = &'d str>) -> Self {
+        let owners = Arc::make_mut(&mut self.owners);
+        for domain in domains {
+            owners.entry(domain.to_owned()).or_insert(DomainOwner::Former);
         }
-        let host = normal_domain(host);
-        let mut suffixes = std::iter::successors(Some(host.as_str()), |host| Some(host.split_once('.')?.1));
-        suffixes.any(|domain| self.former.contains(domain))
+        self
     }
 
     /// Reads a host of the form `PORT--NAME` as a port of the endpoint `NAME`.
@@ -65,18 +70,20 @@ impl Domains {
 
     /// Whether the host is within the configured domains.
     pub(crate) fn serves(&self, authority: &str) -> bool {
-        without_port(authority).is_some_and(|host| self.under(host).is_some())
+        let found = without_port(authority).and_then(|host| self.under(host));
+        found.is_some_and(|(_, owner)| *owner != DomainOwner::Former)
     }
 
     /// Returns the domains as a comma-separated list for messages. The list is empty if all hosts are allowed.
     pub(crate) fn display_list(&self) -> String {
-        let mut all: Vec<_> = self.owners.keys().map(String::as_str).collect();
+        let current = self.owners.iter().filter(|(_, owner)| **owner != DomainOwner::Former);
+        let mut all: Vec<_> = current.map(|(domain, _)| domain.as_str()).collect();
         all.sort_unstable();
         if self.restricted { all.join(", ") } else { String::new() }
     }
 
     /// Finds the longest domain that is or contains the host. Returns the labels before it, and its owner.
-    fn under<'h>(&self, host: &'h str) -> Option<(&'h str, Option<&TenantId>)> {
+    fn under<'h>(&self, host: &'h str) -> Option<(&'h str, &DomainOwner)> {
         if self.owners.is_empty() {
             return None;
         }
@@ -85,14 +92,15 @@ impl Domains {
         let mut starts = std::iter::once(0).chain(dots);
         starts.find_map(|start| {
             let owner = self.owners.get(&lower[start..])?;
-            Some((&host[..start.saturating_sub(1)], owner.as_ref()))
+            Some((&host[..start.saturating_sub(1)], owner))
         })
     }
 
-    /// The tenant that owns the host's domain.
-    pub(crate) fn tenant(&self, authority: &str) -> Option<&TenantId> {
+    /// Returns the owner of the longest domain that is or contains the host.
+    pub(super) fn owner(&self, authority: &str) -> Option<&DomainOwner> {
         let host = without_port(authority)?;
-        self.under(host.strip_suffix('.').unwrap_or(host))?.1
+        let (_, owner) = self.under(host.strip_suffix('.').unwrap_or(host))?;
+        Some(owner)
     }
 
     /// The endpoint name in a host. Returns `None` for IP addresses, single labels and hosts outside the domains.
@@ -104,7 +112,7 @@ impl Domains {
         match self.under(host.strip_suffix('.').unwrap_or(host)) {
             Some(("", _)) => None,
             Some((name, _)) => Some(RequestedName::Subdomain(name)),
-            None if self.restricted || self.is_former(host) => None,
+            None if self.restricted => None,
             None => {
                 let (first_label, _) = host.split_once('.')?;
                 if first_label.is_empty() { None } else { Some(RequestedName::Host(host)) }
@@ -220,7 +228,11 @@ mod tests {
         let domains = Domains::new(&["example.com".to_owned()], tenants());
         let find = |host: &'static str| {
             let endpoint = find(&HeaderMap::new(), Some(host), &domains);
-            (domains.tenant(host).map(TenantId::as_str), endpoint.ok())
+            let tenant = match domains.owner(host) {
+                Some(DomainOwner::Tenant(id)) => Some(id.as_str()),
+                _ => None,
+            };
+            (tenant, endpoint.ok())
         };
         assert_eq!(find("a.example.com"), (None, Some(RequestedName::Subdomain("a"))));
         assert_eq!(find("a.ACME.example.com:80"), (Some("acme"), Some(RequestedName::Subdomain("a"))));
@@ -235,12 +247,29 @@ mod tests {
         assert_eq!(find("a.notacme.example.com"), (None, Some(RequestedName::Subdomain("a.notacme"))));
         assert_eq!(find("a.other.com"), (None, None));
         let domains = Domains::new(&[], tenants());
-        assert_eq!(domains.tenant("a.other.com"), None);
+        assert_eq!(domains.owner("a.other.com"), None);
         assert_eq!(
             domains.requested("a.other.com"),
             Some(RequestedName::Host("a.other.com")),
             "without proxy.domains any host is allowed"
         );
+    }
+
+    #[test]
+    fn a_former_domain_yields_to_an_equal_or_longer_one() {
+        let shop = ["shop.gone.example.com".to_owned()];
+        let domains = Domains::new(&["example.com".to_owned()], [("shop".parse().unwrap(), &shop[..])])
+            .with_former(["gone.example.com", "example.com", "com", "gone.test"].into_iter());
+        for host in ["gone.example.com", "a.GONE.example.com.:443", "a.gone.test"] {
+            assert_eq!(domains.owner(host), Some(&DomainOwner::Former), "{host}");
+            assert!(!domains.serves(host), "{host}");
+        }
+        assert_eq!(domains.owner("notgone.example.com"), Some(&DomainOwner::DefaultTenant));
+        assert_eq!(
+            domains.owner("a.shop.gone.example.com"),
+            Some(&DomainOwner::Tenant("shop".parse().unwrap()))
+        );
+        assert_eq!(domains.display_list(), "example.com, shop.gone.example.com");
     }
 
     #[test]

@@ -13,7 +13,7 @@ use piko_auth::{AdmittedRequest, Denied};
 use piko_wire::{DestinationAddr, EndpointId, EndpointKey, TENANT_ID, TenantId};
 
 use self::destination::{Endpoints, RequestedName, ResolvedEndpoint};
-use self::domains::Domains;
+use self::domains::{DomainOwner, Domains};
 use crate::failure::Failure;
 
 /// The hosts that the configuration or an agent has given to an endpoint.
@@ -73,15 +73,20 @@ pub struct Token {
 /// Reads the requested tenant and endpoint from a head.
 pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestHead<'h>) -> Resolution<'h> {
     let owner = head.host.and_then(|host| custom.endpoint(host));
+    let domain_owner = head.host.and_then(|host| domains.owner(host));
+    let is_former = owner.is_none() && domain_owner == Some(&DomainOwner::Former);
     let name = match head.selector {
+        // Even an explicit name was meant for the tenant that had the domain.
+        Selector::Http | Selector::Tcp(_) if is_former => Err(Failure::MissingEndpoint),
         Selector::Http => domains::find(head.headers, head.host, domains),
         Selector::MissingHost => Err(Failure::InvalidHost),
         Selector::Tcp(endpoint) => Ok(RequestedName::Exact(endpoint.clone())),
         Selector::Public(key) => Ok(RequestedName::Exact(key.endpoint.clone())),
     };
-    let tenant = match (head.selector, owner) {
-        (Selector::Public(key), _) | (_, Some(key)) => key.tenant.clone(),
-        _ => head.host.and_then(|host| domains.tenant(host)).cloned(),
+    let tenant = match (head.selector, owner, domain_owner) {
+        (Selector::Public(key), ..) | (_, Some(key), _) => key.tenant.clone(),
+        (.., Some(DomainOwner::Tenant(id))) => Some(id.clone()),
+        _ => None,
     };
 
     // A custom domain takes precedence over the name in the host, but not over an explicit one.
@@ -191,6 +196,11 @@ impl Resolution<'_> {
             }
             (Ok(RequestedName::Host(host)), _) => {
                 format!("the first label of the host {host} (proxy.domains is empty), or a matching wildcard")
+            }
+            (Err(Failure::MissingEndpoint), _) if domains.owner(host) == Some(&DomainOwner::Former) => {
+                "the host is within a domain that a tenant once had; to use it again, list it in an endpoint's hosts, or \
+                 the domain in proxy.domains or a tenant's domains"
+                    .to_owned()
             }
             (Err(Failure::MissingEndpoint), _) => match domains.display_list() {
                 list if list.is_empty() => {

@@ -75,11 +75,13 @@ impl Overlay {
             tenant.auth.is_enabled() && !proxy.auth.is_enabled() && !proxy.tenants.contains_key(key.name())
         });
         let is_served = |domain: &&String| {
-            (proxy.domains.is_empty() && !self.file().dynamic.store)
-                || proxy
-                    .domains
-                    .iter()
-                    .any(|own| is_within_domain(&normal_domain(domain), &normal_domain(own)))
+            let domain = normal_domain(domain);
+            let mut own_domains = proxy.domains.iter().map(|own| normal_domain(own));
+            // A store records the domain, which closes it unless `proxy.domains` has that very domain.
+            if self.file().dynamic.store {
+                return own_domains.any(|own| own == domain);
+            }
+            proxy.domains.is_empty() || own_domains.any(|own| is_within_domain(&domain, &own))
         };
         let released = deleted.into_iter().flat_map(|tenant| &tenant.domains).filter(is_served);
         let change = |domain| {
