@@ -16,7 +16,7 @@ pub(crate) const MAX_DOCUMENT_BYTES: usize = piko_config::limits::MAX_BYTES;
 const MAX_ENTRIES: usize = 50_000;
 /// The size that the sections around the entries add to [`Document::export_size`].
 const EMPTY_EXPORT_SIZE: ExportSize = ExportSize { entries: 0, bytes: 66, values: 6 };
-/// The maximum number of tombstones. Above it, the older half is dropped.
+/// The number of tombstones above which the older ones are dropped.
 const MAX_TOMBSTONES: usize = if cfg!(test) { 4 } else { 10_000 };
 
 const ENDPOINTS: &str = "endpoints/";
@@ -246,17 +246,22 @@ impl Document {
         size
     }
 
+    /// Once there are too many tombstones, drops those that at least half the limit of later ones follow. That spares
+    /// the tombstones of the latest write, which other copies have yet to see.
     fn drop_old_tombstones(&mut self) {
         let tombstones = self.records.values().filter(|record| record.json.is_none());
         let mut revisions: Vec<_> = tombstones.map(|record| record.revision).collect();
-        if revisions.len() > MAX_TOMBSTONES {
-            let middle = revisions.len() / 2;
-            let (_, &mut median, _) = revisions.select_nth_unstable(middle);
-            // The tombstones of the latest write stay, because other copies have yet to see them.
-            let horizon = median.min(self.revision - 1);
-            self.horizon = self.horizon.max(horizon);
-            self.records.retain(|_, record| record.json.is_some() || record.revision > horizon);
+        if revisions.len() <= MAX_TOMBSTONES {
+            return;
         }
+        let first_kept = revisions.len() - MAX_TOMBSTONES / 2;
+        let (older, &mut oldest_kept, _) = revisions.select_nth_unstable(first_kept);
+        // The tombstones of one write share a revision, and so stay or go together.
+        let Some(horizon) = older.iter().copied().filter(|revision| *revision < oldest_kept).max() else {
+            return;
+        };
+        self.horizon = self.horizon.max(horizon);
+        self.records.retain(|_, record| record.json.is_some() || record.revision > horizon);
     }
 
     /// Merges two copies by taking the later write of each entry. If one copy lacks an entry that is older than its
@@ -360,6 +365,19 @@ mod tests {
         let merged = write(&base, 1, Some(1)).merge(&write(&write(&base, 2, Some(2)), 0, None));
         let names: Vec<_> = merged.entries().map(|(key, _)| key.name()).collect();
         assert_eq!(names, ["1", "2"]);
+    }
+
+    #[test]
+    fn the_tombstones_of_a_large_write_stay_until_enough_deletions_follow() {
+        let mut document =
+            (0..12).fold(Document::default(), |document, name| write(&document, name, Some(0)));
+        let deletions = (0..10).map(|name: u8| (EntryKey::endpoint(&name.to_string()), None));
+        document = document.edit(deletions.collect()).unwrap().unwrap();
+        document = write(&document, 12, Some(0));
+        document = write(&document, 11, None);
+        assert!(document.records.contains_key(&EntryKey::endpoint("0")));
+        document = write(&document, 10, None);
+        assert_eq!(document.records.len(), 1 + MAX_TOMBSTONES / 2);
     }
 
     #[test]
