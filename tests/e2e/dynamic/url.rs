@@ -55,17 +55,21 @@ fn document(endpoints: &str) -> String {
 #[tokio::test]
 async fn a_guarded_domain_that_the_document_releases_is_reported() {
     require!("nginx");
-    let tenant = json!({ "domains": ["acme.test"], "auth": { "hmac_secret_key": "the-secret-of-the-clients-of-acme-0" } });
-    let mut origin = Origin::new(&json!({ "proxy": { "tenants": { "acme": tenant } } }).to_string());
+    let with_domains = |domains: &[&str]| {
+        let auth = json!({ "hmac_secret_key": "the-secret-of-the-clients-of-acme-0" });
+        json!({ "proxy": { "tenants": { "acme": { "domains": domains, "auth": auth } } } }).to_string()
+    };
+    let mut origin = Origin::new(&with_domains(&["acme.test", "dropped.test"]));
     origin.start().await;
     let mut config = origin.config();
     config["proxy"] = json!({ "domains": ["test"] });
     let cluster = Cluster::start(1, config).await;
+    let log = || cluster.nodes[0].program.log();
+    origin.write("piko.yaml", &with_domains(&["acme.test"]));
+    eventually("the node warns", || async { log().contains("at or under dropped.test").then_some(()) }).await;
+    assert!(!log().contains("at or under acme.test"));
     origin.write("piko.yaml", "{}");
-    eventually("the node warns", || async {
-        cluster.nodes[0].program.log().contains("at or under acme.test").then_some(())
-    })
-    .await;
+    eventually("it warns again", || async { log().contains("at or under acme.test").then_some(()) }).await;
 }
 
 #[tokio::test]

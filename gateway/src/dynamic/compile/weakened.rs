@@ -68,12 +68,17 @@ impl Overlay {
         found
     }
 
-    /// Lists the guarded domains of a deleted tenant whose hosts now select endpoints that need no token.
+    /// Lists the guarded domains that a tenant has lost, and whose hosts now select endpoints that need no token.
     fn released_domains(&self, before: &Overlay, key: &EntryKey) -> Vec<WeakenedGuard> {
         let proxy = &self.config.proxy;
-        let deleted = before.config.proxy.tenants.get(key.name()).filter(|tenant| {
-            tenant.auth.is_enabled() && !proxy.auth.is_enabled() && !proxy.tenants.contains_key(key.name())
-        });
+        let Some(tenant) = before.config.proxy.tenants.get(key.name()) else { return Vec::new() };
+        if !tenant.auth.is_enabled() || proxy.auth.is_enabled() {
+            return Vec::new();
+        }
+
+        let has_no_tenant = |domain: &&String| {
+            self.hosts.domain(&normal_domain(domain)).is_none_or(|(_, tenant)| tenant.is_none())
+        };
         let is_served = |domain: &&String| {
             let domain = normal_domain(domain);
             let mut own_domains = proxy.domains.iter().map(|own| normal_domain(own));
@@ -83,9 +88,10 @@ impl Overlay {
             }
             proxy.domains.is_empty() || own_domains.any(|own| is_within_domain(&domain, &own))
         };
-        let released = deleted.into_iter().flat_map(|tenant| &tenant.domains).filter(is_served);
+        let released = tenant.domains.iter().filter(has_no_tenant).filter(is_served);
+        let verb = if proxy.tenants.contains_key(key.name()) { "loses a domain" } else { "is removed" };
         let change = |domain| {
-            format!("is removed, so hosts at or under {domain} now select the default tenant's endpoints")
+            format!("{verb}, so hosts at or under {domain} now select the default tenant's endpoints")
         };
         released.map(|domain| finding(key.config_key(), "*", change(domain))).collect()
     }
