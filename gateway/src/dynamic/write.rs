@@ -9,6 +9,7 @@ use http::Method;
 use piko_auth::{Revocation, RevocationList};
 use piko_policy::normal_domain;
 use piko_wire::EndpointKey;
+use piko_wire::rewrite::is_within_domain;
 use serde::Serialize;
 use tokio::time::sleep;
 
@@ -380,14 +381,15 @@ fn former_domains(running: &Overlay, edits: &Edits) -> Vec<String> {
     for (key, json) in edits.iter().filter(|(key, _)| key.is_tenant()) {
         let Some(tenant) = running.config.proxy.tenants.get(key.name()) else { continue };
         let kept = json.as_deref().map(listed_domains).unwrap_or_default();
+        let is_kept = |domain: &str| kept.iter().any(|own| is_within_domain(domain, own));
         let domains = tenant.domains.iter().map(|domain| normal_domain(domain));
-        former.extend(domains.filter(|domain| !kept.contains(domain)));
+        former.extend(domains.filter(|domain| !is_kept(domain)));
     }
     former
 }
 
 /// Returns the normalized domains in a tenant's entry, which has not been checked yet.
-fn listed_domains(json: &str) -> BTreeSet<String> {
+fn listed_domains(json: &str) -> Vec<String> {
     let entry: serde_json::Value = serde_json::from_str(json).unwrap_or_default();
     let domains = entry["proxy"]["domains"].as_array().into_iter().flatten();
     domains.filter_map(serde_json::Value::as_str).map(normal_domain).collect()

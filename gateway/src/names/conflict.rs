@@ -24,6 +24,8 @@ pub(crate) enum Conflict<'a> {
     Taken(&'a Owner),
     /// The name is, or is under, this domain of this tenant.
     InDomain(&'a str, Option<&'a TenantId>),
+    /// The name is, or is under, a domain that a tenant has lost.
+    InFormerDomain,
     /// The name is under the wildcard of this domain.
     UnderWildcard(&'a str, &'a Owner),
     /// The name is a wildcard or a domain above this host of another tenant.
@@ -34,7 +36,7 @@ impl Conflict<'_> {
     /// Returns whether the conflict is with a tenant other than `tenant`.
     pub(crate) fn is_foreign_to(self, tenant: Option<&TenantId>) -> bool {
         match self {
-            Conflict::AgentHost | Conflict::TopLevelDomain => false,
+            Conflict::AgentHost | Conflict::TopLevelDomain | Conflict::InFormerDomain => false,
             Conflict::InDomain(_, owner) => owner != tenant,
             Conflict::Taken(owner) | Conflict::UnderWildcard(_, owner) | Conflict::Covers(_, owner) => {
                 owner.endpoint.tenant.as_ref() != tenant
@@ -60,6 +62,7 @@ impl Owners {
                 Some(owner) => claimant.taken(owner, endpoint),
                 None => claimant
                     .wildcard_above(host, endpoint)
+                    .or_else(|| claimant.former_domain_above(host))
                     .or_else(|| claimant.domain_above(host, endpoint))
                     .or_else(|| claimant.hosts_below(host)),
             },
@@ -97,6 +100,14 @@ impl<'a> Claimant<'a, '_> {
         let (domain, above) = self.owners.wildcard(host)?;
         let has_precedence = above.source < self.source && above.endpoint.endpoint != *endpoint;
         (self.is_foreign(above) || has_precedence).then_some(Conflict::UnderWildcard(domain, above))
+    }
+
+    /// Keeps agents out of a former domain, unless a configured wildcard has given the host a new owner.
+    fn former_domain_above(&self, host: &'a str) -> Option<Conflict<'a>> {
+        let is_refused = self.source == Source::Agent
+            && self.owners.is_in_former_domain(host)
+            && self.owners.wildcard(host).is_none();
+        is_refused.then_some(Conflict::InFormerDomain)
     }
 
     /// Checks a host against the domain that contains it.

@@ -1,7 +1,7 @@
 //! The owner of each domain, host and port, and the lookup of a host.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::iter::once;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(crate) type FormerOwners = HashMap<String, Option<TenantId>>;
 pub(crate) struct Owners {
     /// The tenant of each domain. The domains of `proxy.domains` have none.
     domains: Arc<HashMap<String, Option<TenantId>>>,
+    /// The domains that tenants have lost, and that nobody has now. Only the configuration can give out their hosts.
+    former_domains: Arc<HashSet<String>>,
     pub(super) agent_host: Arc<str>,
     pub(super) hosts: HashMap<Arc<str>, Owner>,
     /// The wildcards of `hosts` without their `*.`, so that a lookup need not allocate.
@@ -66,6 +68,12 @@ impl Owners {
 
     pub(crate) fn add_domain(&mut self, domain: &str, tenant: Option<TenantId>) {
         Arc::make_mut(&mut self.domains).insert(normal_domain(domain), tenant);
+    }
+
+    /// Records the normalized domains that tenants have lost. All current domains must be in the table already.
+    pub(crate) fn set_former_domains<'d>(&mut self, domains: impl Iterator<Item = &'d str>) {
+        let unowned = domains.filter(|domain| !self.domains.contains_key(*domain));
+        self.former_domains = Arc::new(unowned.map(str::to_owned).collect());
     }
 
     /// Gives a host or port to `owner`. The caller has checked for conflicts.
@@ -127,15 +135,24 @@ impl Owners {
             && below.any(|name| self.former.get(name).is_some_and(|own| own.as_ref() != tenant))
     }
 
-    /// Returns the closest wildcard above a host. A wildcard does not reach into the node's or a tenant's domains from
-    /// above.
+    /// Returns the closest wildcard above a host. A wildcard does not reach into a current or former domain from above.
     fn wildcard_above<'a>(&self, host: &'a str) -> Option<(&'a str, &Owner)> {
-        if self.wildcards.is_empty() || *host == *self.agent_host || self.domains.contains_key(host) {
+        if self.wildcards.is_empty() || *host == *self.agent_host || self.is_or_was_domain(host) {
             return None;
         }
         let domain = parent_domains(host)
-            .find(|name| self.wildcards.contains_key(*name) || self.domains.contains_key(*name))?;
+            .find(|name| self.wildcards.contains_key(*name) || self.is_or_was_domain(name))?;
         Some((domain, self.wildcards.get(domain)?))
+    }
+
+    fn is_or_was_domain(&self, name: &str) -> bool {
+        self.domains.contains_key(name) || self.former_domains.contains(name)
+    }
+
+    /// Returns whether the longest domain that is or contains the name is a former one.
+    pub(super) fn is_in_former_domain(&self, name: &str) -> bool {
+        let longest = once(name).chain(parent_domains(name)).find(|domain| self.is_or_was_domain(domain));
+        longest.is_some_and(|domain| self.former_domains.contains(domain))
     }
 
     /// Returns the longest domain that is or contains the name, and that domain's tenant.

@@ -114,6 +114,51 @@ async fn a_domain_that_a_tenant_loses_does_not_fall_to_the_domain_around_it() {
 }
 
 #[tokio::test]
+async fn neither_a_wider_wildcard_nor_an_agent_takes_a_former_domain() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let config = json!({
+        "upstream": { "auth": { "hmac_secret_key": SHARED } },
+        "proxy": { "endpoints": { "shop": { "hosts": ["*.pool.test"] } } },
+    });
+    let cluster = Cluster::with_store(2, &redis, config).await;
+    let writer = &cluster.nodes[0];
+    call(writer, "PUT /config/tenants/acme", "{proxy: {domains: [acme.pool.test, acme.example]}}").await;
+    call(writer, "DELETE /config/tenants/acme", "").await;
+    let _owner = cluster.claimant("other.example", SHARED);
+    for node in &cluster.nodes {
+        host_gives(node, "www.pool.test", "200").await;
+        for host in ["acme.pool.test", "www.acme.pool.test"] {
+            assert_eq!(outcome_with(node, &[("host", host)]).await, "missing_endpoint", "{host}");
+        }
+    }
+    for host in ["www.acme.example", "*.acme.example"] {
+        let agent = cluster.claimant(host, SHARED);
+        eventually("the claim is refused", || async {
+            agent.log().contains("a tenant once had").then_some(())
+        })
+        .await;
+    }
+
+    call(writer, "PUT /config/endpoints/blog", "{hosts: ['*.acme.example']}").await;
+    assert_eq!(outcome_with(writer, &[("host", "www.acme.example")]).await, "endpoint_unknown");
+}
+
+#[tokio::test]
+async fn a_tenant_keeps_a_domain_that_it_widens() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, json!({})).await;
+    let node = &cluster.nodes[0];
+    let auth = json!({ "hmac_secret_key": CLIENTS });
+    for domain in ["eu.acme.test", "acme.test"] {
+        let tenant = json!({ "proxy": { "domains": [domain], "auth": auth } });
+        call(node, "PUT /config/tenants/acme", &tenant.to_string()).await;
+    }
+    assert_eq!(outcome_with(node, &[("host", "eu.acme.test")]).await, "missing_authorization");
+}
+
+#[tokio::test]
 async fn a_write_that_contests_an_agents_claim_is_refused_until_an_entry_holds_it() {
     require!("redis-server");
     let redis = Redis::start().await;

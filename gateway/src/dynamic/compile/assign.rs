@@ -69,6 +69,8 @@ impl Overlay {
                 }
             }
         }
+        // This comes last, so that whether an entry is valid does not depend on the deletions before it.
+        table.set_former_domains(self.document.iter().flat_map(|document| document.former_domains()));
         self.hosts = Arc::new(table);
     }
 

@@ -123,6 +123,11 @@ impl ReservationTable {
         self.owners.add_domain(domain, tenant);
     }
 
+    /// Keeps agents and wider wildcards from the domains that tenants have lost.
+    pub(crate) fn set_former_domains<'d>(&mut self, domains: impl Iterator<Item = &'d str>) {
+        self.owners.set_former_domains(domains);
+    }
+
     /// Sets the TLS mode of the hosts that an endpoint from a dynamic source gets afterward.
     pub(crate) fn set_tls_mode(&mut self, endpoint: EndpointKey, mode: TlsMode) {
         Arc::make_mut(&mut self.settings).tls.insert(endpoint, mode);
@@ -267,6 +272,9 @@ impl ReservationTable {
                 format!("{resource} covers a top-level domain; claim a domain below it")
             }
             Conflict::Covers(..) => format!("{resource} covers a host of another tenant"),
+            Conflict::InFormerDomain => format!(
+                "{resource} is within a domain that a tenant once had; ask the operator to list it in the endpoint's hosts"
+            ),
             Conflict::InDomain(_, None) => {
                 format!("{resource} is under proxy.domains, where names select endpoints")
             }
