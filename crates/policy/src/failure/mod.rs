@@ -35,7 +35,7 @@ pub enum Failure {
     RateLimited,
     /// The endpoint has routes, and servers could read the path in different ways.
     AmbiguousPath,
-    /// Neither `x-piko-endpoint` nor `Host` names an endpoint.
+    /// Neither `x-piko-endpoint` nor `Host` names an endpoint, or the host is within a former domain of a tenant.
     MissingEndpoint,
     /// The endpoint name is invalid.
     InvalidEndpoint,

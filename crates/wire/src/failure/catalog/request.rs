@@ -7,8 +7,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         code: "missing_endpoint",
         statuses: &[400],
         owner: Owner::Client,
-        meaning: "Neither `x-piko-endpoint` nor `Host` names an endpoint.",
-        hint: "Check that the load balancer preserves `Host`, and that the host is under one of `proxy.domains`.",
+        meaning: "Neither `x-piko-endpoint` nor `Host` names an endpoint, or the host is within a domain that a tenant once had.",
+        hint: "Check that the load balancer preserves `Host`, and that the host is under one of `proxy.domains`. `piko explain URL` gives the reason.",
     },
     Entry {
         code: "invalid_endpoint",
