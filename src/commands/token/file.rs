@@ -18,7 +18,7 @@ pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
         return write_new(path, text, true);
     }
     if !is_replaceable(path).with_context(|| format!("read {shown} to check that it holds a token"))? {
-        bail!(exists_message(path));
+        bail!("{}; only a file that is empty or holds a token is replaced", exists_message(path));
     }
 
     let kept = replace(path, text)
@@ -28,7 +28,7 @@ pub(super) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
         Kept::GroupAccess => "now belongs to you, since only root can keep its owner",
         Kept::OwnerAccess => "is now readable only by its owner",
     };
-    let advice = "an agent that runs as another user needs the file to have that user's group and mode 640";
+    let advice = "an agent that runs as another user needs the file to have mode 640, and a group that both users are in";
     let _ = writeln!(io::stderr(), "warning: {shown} {change}; {advice}");
     Ok(())
 }
