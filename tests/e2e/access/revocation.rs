@@ -292,10 +292,16 @@ async fn a_token_file_that_stays_missing_or_empty_causes_a_warning() {
     let url = format!("http://{}", node.upstream);
     let token_file = setup.path("agent");
     let args = ["agent", "tcp", "db", "1", "--connect.url", &url, "--connect.token-file", &token_file];
+    let token = || sign(json!({ "exp": now() + 3600, "piko": { "endpoints": ["db"] } }));
     for is_removed in [true, false] {
-        setup.write("agent", &sign(json!({ "piko": { "endpoints": ["db"] } })));
+        setup.write("agent", &token());
         let agent = Program::start(piko(), &args.map(str::to_owned));
-        logs(&agent, "connected").await;
+        // A renewal shows that the tunnel has read the file.
+        eventually("the token is renewed", || async {
+            setup.write("agent", &token());
+            agent.log().contains("token renewed").then_some(())
+        })
+        .await;
         if is_removed {
             std::fs::remove_file(&token_file).unwrap();
         } else {
