@@ -98,12 +98,13 @@ async fn retries_and_fallbacks_do_not_multiply_a_loop() {
     let _agent = agent(piko(), node.upstream, &format!("app/{0},standby/{0}", node.proxy), &[]);
     node.upstreams(2).await;
     for script in [("x-f", "set-fallbacks standby"), ("x-f-retry", "with-body")] {
-        let response = get(node.proxy, "/", &[("host", "app.example.com"), script]).await.unwrap();
+        let headers = [("host", "app.example.com"), ("x-f-retry-limit", "1"), script];
+        let response = get(node.proxy, "/", &headers).await.unwrap();
         assert_eq!(response.status, 508);
     }
-    // Only the first two passes reroute: two attempts each with a fallback, and five with retries.
+    // Only the first two passes reroute, with two attempts each, so each script reaches the limit at most four times.
     let ends = node.metric(r#"piko_proxy_errors_total{code="loop_detected"}"#).await;
-    assert!((2.0..=29.0).contains(&ends), "{ends}");
+    assert!((2.0..=8.0).contains(&ends), "{ends}");
 }
 
 #[tokio::test]
