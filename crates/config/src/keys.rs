@@ -156,7 +156,7 @@ fn plain(text: &str) -> bool {
 
 /// The path of a key in the section at `path`.
 pub(crate) fn below(path: &str, key: &str) -> String {
-    if path.is_empty() { key.to_owned() } else { format!("{path}.{key}") }
+    if path.is_empty() { key.to_owned() } else { [path, ".", key].concat() }
 }
 
 /// Splits a path segment into name and list index: `plugins[1]` gives `("plugins", Some(1))`.
