@@ -30,7 +30,9 @@ impl State {
 
     /// Sends the request, or shares the response of an identical one. Returns `None` if too many calls are waiting.
     async fn wait_for_response(&mut self, backend: Arc<Backend>, prepared: Prepared) -> Option<Fetched> {
-        let send = backend.send(prepared.request);
+        // The future is large, and each move of it would touch more of the call's stack, which stays resident while the
+        // call waits.
+        let send = Box::pin(backend.send(prepared.request));
         let Some(digest) = prepared.digest else {
             return self.waits.wait(&self.wait_limits, &self.shared, &mut self.clock, send).await;
         };
