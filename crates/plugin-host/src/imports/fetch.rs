@@ -114,3 +114,17 @@ impl fetch::Host for State {
         Ok(self.fetch_detached(&backend, request))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_waiting_fetch_needs_little_of_its_stack() {
+        fn future_size<F>(_: fn(&'static mut State, Arc<Backend>, Prepared) -> F) -> usize {
+            size_of::<F>()
+        }
+        let size = future_size(State::wait_for_response);
+        assert!(size <= 2048, "the future has {size} bytes");
+    }
+}
