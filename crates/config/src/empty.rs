@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::error::ConfigError;
@@ -75,15 +75,23 @@ pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
 
 /// Returns the token keys of the tenants whose clients need no token, since neither they nor the proxy port have a key.
 pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
-    // The endpoints are left out, because converting thousands of them would slow every reload.
     let proxy = &config["proxy"];
-    let excerpt = json!({ "proxy": { "auth": proxy["auth"], "tenants": proxy["tenants"] } });
-    let root = serde_yaml::to_value(&excerpt).unwrap_or_default();
-    if open_port(&root, "proxy.auth.hmac_secret_key").is_none() {
-        return BTreeSet::new();
+    let mut all = BTreeSet::new();
+    if has_token_key(&proxy["auth"]) {
+        return all;
     }
-    let is_open = |key: &str, _: &str| key.starts_with("proxy.tenants.") && open_port(&root, key).is_some();
-    keys::strings(&excerpt, &is_open).into_iter().map(|(key, _)| key).collect()
+    for (id, tenant) in proxy["tenants"].as_object().into_iter().flatten() {
+        if !has_token_key(&tenant["auth"]) {
+            all.extend(AUTH_KEYS.map(|name| format!("proxy.tenants.{id}.auth.{name}")));
+        }
+    }
+    all
+}
+
+/// Whether an `auth` section enables token authentication.
+fn has_token_key(auth: &Json) -> bool {
+    let auth = serde_yaml::to_value(auth).unwrap_or_default();
+    AUTH_KEYS.iter().any(|name| has_value(&auth, name))
 }
 
 /// The warning for one of the [`keys_of_open_tenants`] that someone has set to an empty value.

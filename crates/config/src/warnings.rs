@@ -154,7 +154,10 @@ fn of_files(json: &Json, positions: Option<&Positions>) -> Vec<String> {
 /// Warns about each empty key in the file that leaves a tenant open, as an unset value in a template does.
 fn empty_tenant_keys(json: &Json, positions: &Positions) -> Vec<String> {
     let describe = |key: String| {
-        if !positions.find(&key)?.is_present {
+        // An ID may contain dots, so it cannot be looked up as part of a path.
+        let (id, name) = key.strip_prefix("proxy.tenants.")?.rsplit_once(".auth.")?;
+        let mut sections = positions.files.iter().map(|file| &file.root["proxy"]["tenants"][id]["auth"]);
+        if !sections.any(|auth| keys::lookup(auth, name).is_some()) {
             return None;
         }
         Some(open_tenant_warning(&key, &positions.show(&key)?))

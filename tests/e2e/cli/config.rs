@@ -129,11 +129,14 @@ fn an_empty_key_that_leaves_a_tenant_open_is_reported() {
         ("{}", "{hmac_secret_key: KEY, rsa_public_key: ''}", 0),
         ("{hmac_secret_key: KEY}", "{hmac_secret_key: ''}", 0),
     ] {
-        let text = format!("proxy: {{auth: {shared}, tenants: {{a: {{domains: [a.test], auth: {own}}}}}}}");
-        let dir = WorkDir::with(&[("server.yaml", &text.replace("KEY", key))]);
-        let outcome = dir.run("config check server.yaml", &[]);
-        let found = outcome.stderr.matches("so the tenant's clients do not need a token").count();
-        assert_eq!((outcome.code, found), (Some(0), warnings), "{text}: {outcome:?}");
+        for id in ["a", "a.example"] {
+            let text =
+                format!("proxy: {{auth: {shared}, tenants: {{{id}: {{domains: [a.test], auth: {own}}}}}}}");
+            let dir = WorkDir::with(&[("server.yaml", &text.replace("KEY", key))]);
+            let outcome = dir.run("config check server.yaml", &[]);
+            let found = outcome.stderr.matches("so the tenant's clients do not need a token").count();
+            assert_eq!((outcome.code, found), (Some(0), warnings), "{text}: {outcome:?}");
+        }
     }
 }
 
