@@ -377,15 +377,21 @@ fn shared_key_warning(overlay: &Overlay, key: &EntryKey) -> Option<String> {
 /// Returns the domains that `edits` takes from tenants, by deleting a tenant or by changing its list. Their hosts would
 /// otherwise fall to the default tenant, or to the owner of a shorter domain.
 fn former_domains(running: &Overlay, edits: &Edits) -> Vec<String> {
+    let shared: Vec<_> = running.config.proxy.domains.iter().map(|domain| normal_domain(domain)).collect();
     let mut former = Vec::new();
     for (key, json) in edits.iter().filter(|(key, _)| key.is_tenant()) {
         let Some(tenant) = running.config.proxy.tenants.get(key.name()) else { continue };
         let kept = json.as_deref().map(listed_domains).unwrap_or_default();
-        let is_kept = |domain: &str| kept.iter().any(|own| is_within_domain(domain, own));
+        let is_kept = |domain: &str| longest_match(domain, &kept) > longest_match(domain, &shared);
         let domains = tenant.domains.iter().map(|domain| normal_domain(domain));
         former.extend(domains.filter(|domain| !is_kept(domain)));
     }
     former
+}
+
+/// Returns the length of the longest of `domains` that is or contains the host.
+fn longest_match(host: &str, domains: &[String]) -> Option<usize> {
+    domains.iter().filter(|domain| is_within_domain(host, domain)).map(String::len).max()
 }
 
 /// Returns the normalized domains in a tenant's entry, which has not been checked yet.

@@ -150,7 +150,7 @@ impl Owners {
     }
 
     /// Returns whether the longest domain that is or contains the name is a former one.
-    pub(super) fn is_in_former_domain(&self, name: &str) -> bool {
+    pub(crate) fn is_in_former_domain(&self, name: &str) -> bool {
         let longest = once(name).chain(parent_domains(name)).find(|domain| self.is_or_was_domain(domain));
         longest.is_some_and(|domain| self.former_domains.contains(domain))
     }

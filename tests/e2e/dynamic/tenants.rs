@@ -145,6 +145,39 @@ async fn neither_a_wider_wildcard_nor_an_agent_takes_a_former_domain() {
 }
 
 #[tokio::test]
+async fn a_router_does_not_serve_a_former_domain() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let routes = json!({ "routes": [{ "path": "/", "endpoint": "shop" }] });
+    let router = json!({ "name": "all", "path": "builtin:path-router", "config": routes, "timeout": "5s" });
+    let cluster = Cluster::with_store(1, &redis, json!({ "plugins": [router] })).await;
+    let node = &cluster.nodes[0];
+    let _agent = cluster.agent(&["shop"], &[]);
+    call(node, "PUT /config/tenants/acme", "{proxy: {domains: [acme.example]}}").await;
+    call(node, "DELETE /config/tenants/acme", "").await;
+    host_gives(node, "localhost", "200").await;
+    assert_eq!(outcome_with(node, &[("host", "shop.acme.example")]).await, "missing_endpoint");
+}
+
+#[tokio::test]
+async fn a_domain_that_is_widened_past_proxy_domains_is_closed_to_its_namesake() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let config = json!({
+        "upstream": { "auth": { "hmac_secret_key": SHARED } },
+        "proxy": { "domains": ["app.saas.test"] },
+    });
+    let cluster = Cluster::with_store(1, &redis, config).await;
+    let node = &cluster.nodes[0];
+    call(node, "PUT /config/tenants/acme", "{proxy: {domains: [shop.app.saas.test]}}").await;
+    call(node, "PUT /config/tenants/acme", "{proxy: {domains: [saas.test]}}").await;
+    assert_eq!(outcome_with(node, &[("host", "shop.app.saas.test")]).await, "missing_endpoint");
+    let agent = cluster.claimant("shop.app.saas.test", SHARED);
+    eventually("the claim is refused", || async { agent.log().contains("a tenant once had").then_some(()) })
+        .await;
+}
+
+#[tokio::test]
 async fn a_tenant_keeps_a_domain_that_it_widens() {
     require!("redis-server");
     let redis = Redis::start().await;

@@ -57,6 +57,8 @@ pub struct Resolution<'h> {
     pub(crate) name: Result<RequestedName<'h>, Failure>,
     /// Whether the name is that of a custom domain, and so valid only in `tenant`.
     pub(crate) is_custom_domain: bool,
+    /// Whether the host is within a domain that a tenant has lost, and has no new owner.
+    is_former_domain: bool,
     /// The port in a host of the form `PORT--NAME`.
     pub port: Option<DestinationAddr>,
 }
@@ -74,10 +76,12 @@ pub struct Token {
 pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestHead<'h>) -> Resolution<'h> {
     let owner = head.host.and_then(|host| custom.endpoint(host));
     let domain_owner = head.host.and_then(|host| domains.owner(host));
-    let is_former = owner.is_none() && domain_owner == Some(&DomainOwner::Former);
+    let is_former_domain = domain_owner == Some(&DomainOwner::Former)
+        && owner.is_none()
+        && matches!(head.selector, Selector::Http | Selector::Tcp(_));
     let name = match head.selector {
         // Even an explicit name was meant for the tenant that had the domain.
-        Selector::Http | Selector::Tcp(_) if is_former => Err(Failure::MissingEndpoint),
+        _ if is_former_domain => Err(Failure::MissingEndpoint),
         Selector::Http => domains::find(head.headers, head.host, domains),
         Selector::MissingHost => Err(Failure::InvalidHost),
         Selector::Tcp(endpoint) => Ok(RequestedName::Exact(endpoint.clone())),
@@ -108,7 +112,7 @@ pub fn resolve<'h>(domains: &Domains, custom: &dyn CustomDomains, head: RequestH
         },
         name => (name, None),
     };
-    Resolution { head, tenant, name, is_custom_domain: owner.is_some(), port }
+    Resolution { head, tenant, name, is_custom_domain: owner.is_some(), is_former_domain, port }
 }
 
 impl Resolution<'_> {
@@ -129,7 +133,7 @@ impl Resolution<'_> {
     /// plugin. `has_policies` is whether any policy could admit a request that `proxy.auth` denies.
     ///
     /// # Errors
-    /// Fails if the name is invalid, or if no policy could admit the request.
+    /// Fails if the name is invalid, if the host is within a former domain, or if no policy could admit the request.
     pub fn bind(
         &self,
         admitted: Result<AdmittedRequest, Denied>,
@@ -149,6 +153,11 @@ impl Resolution<'_> {
         // A token of another tenant must not redirect the host to that tenant's endpoint of the same name.
         if self.is_custom_domain && *tenant != self.tenant {
             return Err(Failure::NotPermitted);
+        }
+
+        // A router would choose among the default tenant's endpoints, which these visitors do not mean.
+        if self.is_former_domain {
+            return Err(Failure::MissingEndpoint);
         }
 
         let found = match &self.name {
@@ -197,7 +206,7 @@ impl Resolution<'_> {
             (Ok(RequestedName::Host(host)), _) => {
                 format!("the first label of the host {host} (proxy.domains is empty), or a matching wildcard")
             }
-            (Err(Failure::MissingEndpoint), _) if domains.owner(host) == Some(&DomainOwner::Former) => {
+            (Err(Failure::MissingEndpoint), _) if self.is_former_domain => {
                 "the host is within a domain that a tenant once had; to use it again, list it in an endpoint's hosts, or \
                  the domain in proxy.domains or a tenant's domains"
                     .to_owned()

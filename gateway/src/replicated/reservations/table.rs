@@ -239,6 +239,7 @@ impl ReservationTable {
                 (endpoint.tenant.is_none() || !self.has_tls_mode(endpoint))
                     && self.labels(host, endpoint.tenant.as_ref()) == Some(endpoint.endpoint.as_str())
                     && self.wildcard(host).is_none()
+                    && !self.is_in_former_domain(host)
             }
             (owner, _) => owner == Some(endpoint) && !self.agents.contains_key(resource),
         }
