@@ -67,7 +67,7 @@ pub(crate) fn token_key_owner(key: &str) -> Option<&str> {
 /// The port that `key` holds a token key for, if that port requires no token.
 pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
     let port = token_key_owner(key)?;
-    let has_key = AUTH_KEYS.iter().any(|name| has_value(root, &format!("{port}.auth.{name}")));
+    let has_key = keys::lookup(root, &format!("{port}.auth")).is_some_and(has_token_key);
     // With tenants, only their keys verify agents.
     let has_tenants = port == "upstream" && has_value(root, "upstream.tenants");
     (!has_key && !has_tenants).then_some(port)
@@ -77,11 +77,12 @@ pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
 pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
     let proxy = &config["proxy"];
     let mut all = BTreeSet::new();
-    if has_token_key(&proxy["auth"]) {
+    let has_key = |owner: &Json| has_token_key(&serde_yaml::to_value(&owner["auth"]).unwrap_or_default());
+    if has_key(proxy) {
         return all;
     }
     for (id, tenant) in proxy["tenants"].as_object().into_iter().flatten() {
-        if !has_token_key(&tenant["auth"]) {
+        if !has_key(tenant) {
             all.extend(AUTH_KEYS.map(|name| format!("proxy.tenants.{id}.auth.{name}")));
         }
     }
@@ -89,9 +90,8 @@ pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
 }
 
 /// Whether an `auth` section enables token authentication.
-fn has_token_key(auth: &Json) -> bool {
-    let auth = serde_yaml::to_value(auth).unwrap_or_default();
-    AUTH_KEYS.iter().any(|name| has_value(&auth, name))
+fn has_token_key(auth: &Value) -> bool {
+    AUTH_KEYS.iter().any(|name| has_value(auth, name))
 }
 
 /// The warning for one of the [`keys_of_open_tenants`] that someone has set to an empty value.

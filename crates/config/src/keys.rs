@@ -168,12 +168,35 @@ pub(crate) fn part(text: &str) -> (&str, Option<usize>) {
     }
 }
 
-/// The value at a path.
-pub(crate) fn lookup<'v>(root: &'v Value, path: &str) -> Option<&'v Value> {
-    path.split('.').map(part).try_fold(root, |at, (name, index)| {
-        let value = at.get(name)?;
-        index.map_or(Some(value), |index| value.get(index))
+/// The ways to split the first part off a path, shortest first, each with the rest. There are several because a name that
+/// the user chooses, such as a tenant's ID, may contain dots.
+pub(crate) fn splits(path: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+    let at_dots = path.match_indices('.').map(|(at, _)| (&path[..at], Some(&path[at + 1..])));
+    at_dots.chain([(path, None)])
+}
+
+/// The parts of a path, split so that they lead to a value in `root`. Returns `None` if no split does.
+pub(crate) fn parts_in<'p>(root: &Value, path: &'p str) -> Option<Vec<&'p str>> {
+    splits(path).find_map(|(first, rest)| {
+        let value = child(root, first)?;
+        let mut parts = vec![first];
+        if let Some(rest) = rest {
+            parts.extend(parts_in(value, rest)?);
+        }
+        Some(parts)
     })
+}
+
+/// The value that one part of a path names in `parent`.
+pub(crate) fn child<'v>(parent: &'v Value, text: &str) -> Option<&'v Value> {
+    let (name, index) = part(text);
+    let value = parent.get(name)?;
+    index.map_or(Some(value), |index| value.get(index))
+}
+
+/// The value at a path whose names contain no dots.
+pub(crate) fn lookup<'v>(root: &'v Value, path: &str) -> Option<&'v Value> {
+    path.split('.').try_fold(root, child)
 }
 
 /// Mutable version of [`lookup`].

@@ -41,6 +41,14 @@ struct Entry {
     duplicate: Option<Position>,
 }
 
+/// How far a path leads into a text.
+struct Reached<'i> {
+    /// The last entry on the path, unless the text has none of it.
+    entry: Option<&'i Entry>,
+    /// The number of bytes at the end of the path that the text has no entries for.
+    unmatched: usize,
+}
+
 /// A key or an item whose children may still follow.
 struct Open {
     id: Id,
@@ -92,7 +100,7 @@ impl LineIndex {
 
     /// The position of a key such as `plugins[1].path`, or of its closest parent that has one.
     pub(crate) fn nearest(&self, path: &str) -> Option<Position> {
-        self.follow(path).0.map(|entry| entry.position)
+        self.follow(None, path).entry.map(|entry| entry.position)
     }
 
     /// Like [`Self::nearest`], but uses the old spelling if `renamed` has the key.
@@ -102,22 +110,39 @@ impl LineIndex {
 
     /// The second position of a key that is written twice.
     pub(crate) fn duplicate(&self, path: &str) -> Option<Position> {
-        let (entry, is_whole) = self.follow(path);
-        if is_whole { entry?.duplicate } else { None }
+        let reached = self.follow(None, path);
+        if reached.unmatched == 0 { reached.entry?.duplicate } else { None }
     }
 
-    /// The last entry on a path, and whether it is the end of the path.
-    fn follow(&self, path: &str) -> (Option<&Entry>, bool) {
-        let parts = path.split('.').map(keys::part);
-        let steps = parts.flat_map(|(name, index)| [Some(Step::Key(name.into())), index.map(Step::Item)]);
-        let mut found: Option<&Entry> = None;
-        for step in steps.flatten() {
-            match self.0.get(&(found.map_or(0, |entry| entry.id), step)) {
-                Some(entry) => found = Some(entry),
-                None => return (found, false),
+    /// Follows a path from `parent`, or from the root, as far as the text has it.
+    fn follow<'i>(&'i self, parent: Option<&'i Entry>, path: &str) -> Reached<'i> {
+        let mut farthest = Reached { entry: parent, unmatched: path.len() };
+        for (first, rest) in keys::splits(path) {
+            let reached = self.follow_split(parent, first, rest);
+            if let Some(reached) = reached
+                && reached.unmatched < farthest.unmatched
+            {
+                farthest = reached;
             }
         }
-        (found, true)
+        farthest
+    }
+
+    /// Follows one of a path's [`keys::splits`]. Returns `None` if `parent` has no key of that name.
+    fn follow_split(&self, parent: Option<&Entry>, first: &str, rest: Option<&str>) -> Option<Reached<'_>> {
+        let (name, index) = keys::part(first);
+        let mut entry = self.0.get(&(parent.map_or(0, |entry| entry.id), Step::Key(name.into())))?;
+        if let Some(index) = index {
+            let Some(item) = self.0.get(&(entry.id, Step::Item(index))) else {
+                let unmatched = first.len() - name.len() + rest.map_or(0, str::len);
+                return Some(Reached { entry: Some(entry), unmatched });
+            };
+            entry = item;
+        }
+        match rest {
+            Some(rest) => Some(self.follow(Some(entry), rest)),
+            None => Some(Reached { entry: Some(entry), unmatched: 0 }),
+        }
     }
 }
 

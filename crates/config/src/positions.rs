@@ -41,6 +41,14 @@ pub(crate) struct ResolvedKey<'p> {
     pub(crate) is_present: bool,
 }
 
+impl<'p> ResolvedKey<'p> {
+    /// The key's value, if that is a string.
+    pub(crate) fn text(&self) -> Option<&'p str> {
+        let root = &self.source.root;
+        keys::parts_in(root, &self.key)?.into_iter().try_fold(root, keys::child)?.as_str()
+    }
+}
+
 impl Positions {
     pub(crate) fn new(files: Vec<Source>) -> Positions {
         let mut items: HashMap<String, Vec<_>> = HashMap::new();
@@ -75,10 +83,9 @@ impl Positions {
         // Make list indexes relative to the file.
         let mut message =
             if key.is_empty() { message.to_owned() } else { message.replacen(key, &resolved.key, 1) };
-        let value = keys::lookup(&resolved.source.root, &resolved.key).and_then(Value::as_str);
         // Errors about secrets already include this hint. serde does not preserve their type.
         let has_hint = message.contains(&UnexpandedSecret.to_string());
-        if let Some(reference) = value.and_then(reference_in).map(crate::expand::shown)
+        if let Some(reference) = resolved.text().and_then(reference_in).map(crate::expand::shown)
             && !has_hint
         {
             message += &format!(" ({reference} is not expanded without --config.expand-env)");
@@ -122,7 +129,8 @@ impl Positions {
         let mut candidates: Vec<(&Source, &Value)> = files.iter().map(|file| (file, &file.root)).collect();
         let mut written = String::new();
         let mut is_present = true;
-        for part in key.split('.') {
+        let parts = files.iter().find_map(|file| keys::parts_in(&file.root, key));
+        for part in parts.unwrap_or_else(|| key.split('.').collect()) {
             let (name, index) = keys::part(part);
             let below: Vec<_> =
                 candidates.iter().filter_map(|(file, value)| Some((*file, value.get(name)?))).collect();
@@ -180,6 +188,7 @@ mod tests {
             file("a", "old:\n  b: 1\nlist:\n  - x: 1\n  - x: 2\n"),
             file("b", "list:\n  - x: 3\n    y: 1\nmore: {c: 1}\n"),
             file("c", "list: []\n"),
+            file("d", "ids:\n  t:\n    auth:\n      k: 1\n  t.auth:\n    auth:\n      k: 2\n"),
         ]);
         for (key, at) in [
             ("list[1].x", "a:5:5"),
@@ -187,6 +196,8 @@ mod tests {
             ("list[2].missing", "b:2:5"),
             ("more.c", "b:4:1"),
             ("new.b", "a:2:3"),
+            ("ids.t.auth.k", "d:4:7"),
+            ("ids.t.auth.auth.k", "d:7:7"),
             ("nowhere", "a"),
         ] {
             assert_eq!(positions.show(key).as_deref(), Some(at), "{key}");

@@ -57,8 +57,7 @@ fn of_sources<T: ConfigSpec>(
         .collect();
     let by_reference = |key: &Key| {
         let positions = positions.as_ref()?;
-        let resolved = positions.find(&key.path).filter(|resolved| resolved.is_present)?;
-        let text = keys::lookup(&resolved.source.root, &resolved.key)?.as_str()?;
+        let text = positions.find(&key.path)?.text()?;
         expand::is_marked(text).then(|| positions.show(&key.path))?
     };
     let origin = |key: &Key| effective::origin(flags, None, key).or_else(|| by_reference(key));
@@ -140,10 +139,8 @@ fn of_files(json: &Json, positions: Option<&Positions>) -> Vec<String> {
             text == Secret::SHOWN && !(key.starts_with("proxy.endpoints.") && key.contains(".headers."))
         };
         for (key, _) in &keys::strings(json, &is_secret) {
-            let Some(resolved) = positions.find(key).filter(|resolved| resolved.is_present) else { continue };
-            let value =
-                keys::lookup(&resolved.source.root, &resolved.key).and_then(serde_yaml::Value::as_str);
-            if value.is_some_and(|text| !expand::is_marked(text) && !is_bare_store_url(key, text)) {
+            let Some(resolved) = positions.find(key) else { continue };
+            if resolved.text().is_some_and(|text| !expand::is_marked(text) && !is_bare_store_url(key, text)) {
                 all.extend(world_readable(&resolved.source.path).map(|hint| format!("{key}: {hint}")));
             }
         }
@@ -154,10 +151,7 @@ fn of_files(json: &Json, positions: Option<&Positions>) -> Vec<String> {
 /// Warns about each empty key in the file that leaves a tenant open, as an unset value in a template does.
 fn empty_tenant_keys(json: &Json, positions: &Positions) -> Vec<String> {
     let describe = |key: String| {
-        // An ID may contain dots, so it cannot be looked up as part of a path.
-        let (id, name) = key.strip_prefix("proxy.tenants.")?.rsplit_once(".auth.")?;
-        let mut sections = positions.files.iter().map(|file| &file.root["proxy"]["tenants"][id]["auth"]);
-        if !sections.any(|auth| keys::lookup(auth, name).is_some()) {
+        if !positions.find(&key)?.is_present {
             return None;
         }
         Some(open_tenant_warning(&key, &positions.show(&key)?))

@@ -4,6 +4,7 @@ mod advice;
 mod commands;
 mod config;
 pub(crate) mod config_input;
+mod config_names;
 mod config_sources;
 mod config_variables;
 pub(crate) mod doctor;

@@ -1,0 +1,39 @@
+//! Entries whose names contain dots, which also separate the parts of a key.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use super::config_input::{Outcome, WorkDir};
+
+const KEY: &str = "0123456789abcdef0123456789abcdef";
+const IDS: [&str; 2] = ["acme", "acme.eu"];
+
+/// Checks a world-readable file outside the working directory. Line 6 has the tenant's key.
+fn check(id: &str, key: &str) -> Outcome {
+    let text = format!(
+        "proxy:\n  tenants:\n    {id}:\n      domains: [acme.test]\n      auth:\n        hmac_secret_key: {key}\n"
+    );
+    let dir = WorkDir::with(&[("etc/server.yaml", &text), ("etc/the-file-with-the-key-of-the-tenant", KEY)]);
+    let readable = std::fs::Permissions::from_mode(0o644);
+    std::fs::set_permissions(dir.path().join("etc/server.yaml"), readable).unwrap();
+    dir.run("config check etc/server.yaml", &[])
+}
+
+#[test]
+fn a_path_is_refused_as_the_key_of_any_tenant() {
+    for id in IDS {
+        let outcome = check(id, "the-file-with-the-key-of-the-tenant");
+        let error = format!("etc/server.yaml:6:9: proxy.tenants.{id}.auth.hmac_secret_key: is a path");
+        assert_ne!(outcome.code, Some(0), "{id}: {outcome:?}");
+        assert!(outcome.stderr.contains(&error), "{id}: {outcome:?}");
+    }
+}
+
+#[test]
+fn the_readable_key_of_any_tenant_is_reported() {
+    for id in IDS {
+        let outcome = check(id, KEY);
+        let warning = format!("proxy.tenants.{id}.auth.hmac_secret_key: every user of this machine can read");
+        assert_eq!(outcome.code, Some(0), "{id}: {outcome:?}");
+        assert!(outcome.stderr.contains(&warning), "{id}: {outcome:?}");
+    }
+}
