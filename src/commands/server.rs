@@ -153,14 +153,14 @@ impl Reloader<'_> {
     /// Rereads the configuration and applies the reloadable keys (docs/operate/reload.md). On any error, nothing is
     /// applied.
     async fn reload(&mut self, node: &Node) -> ReloadResult {
-        let (config, file_keys) =
-            process::load_with_keys(self.flags).map_err(|e| process::error_chain(&e))?;
+        // The node logs the other warnings, since it knows which settings wait for a restart.
+        let loaded = piko_config::load_with_warnings(self.flags, &process::known_variables());
+        let (config, file_keys, warnings) =
+            loaded.map_err(|e| process::error_chain(&process::load_error(self.flags, e)))?;
         file_keys.check_not_emptied(&self.applied).map_err(|e| e.to_string())?;
         let log = config.log.clone();
         let ratio = traces::sample_ratio(&config.traces);
         let secrets = secret_files(&config);
-        // The node logs the other warnings, since it knows which settings wait for a restart.
-        let warnings = piko_config::source_warnings(self.flags, &config, &process::known_variables());
 
         let result = node.reload(config).await.map_err(|e| e.to_string())?;
         for warning in warnings {

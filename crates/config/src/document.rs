@@ -1,5 +1,6 @@
 //! A configuration document: the main file merged with the files it includes.
 
+use std::borrow::Cow;
 use std::path::Path;
 
 use piko_units::ConfigSpec;
@@ -8,14 +9,21 @@ use serde_yaml::{Mapping, Value};
 
 use crate::error::ConfigError;
 use crate::file::{Context, File};
+use crate::flags::Flags;
 use crate::positions::{Positions, Source};
 use crate::references::{MAX_REPORTED, unset};
 use crate::{expand, include};
 
 /// A parsed configuration: the main file first, then its includes.
+#[derive(Clone)]
 pub(crate) struct Document {
     pub(crate) files: Vec<File>,
     pub(crate) schema: Json,
+}
+
+/// Parses the file that the flags name, if they name one.
+pub(crate) fn of_flags<T: ConfigSpec>(flags: &Flags<T>) -> Result<Option<Document>, ConfigError> {
+    flags.path().map(|path| parse::<T>(Path::new(&path), flags.expands())).transpose()
 }
 
 /// Reads the file and its includes, and translates old spellings. Types are not checked yet.
@@ -32,25 +40,28 @@ pub(crate) fn parse<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<Docu
     Ok(Document { files, schema: context.schema })
 }
 
-/// Reads and type-checks a configuration. Returns it in current spellings, with the positions of its keys.
-pub(crate) fn read<T: ConfigSpec>(path: &Path, expand_env: bool) -> Result<(Value, Positions), ConfigError> {
-    let mut parsed = parse::<T>(path, expand_env)?;
-    if let Some(unsafe_reference) = parsed.files.iter().flat_map(unset).find(|unset| unset.affects_access) {
-        return Err(unsafe_reference.into());
-    }
-    parsed.fill();
-    if let Some(error) = parsed.files.iter().find_map(File::first_type_error::<T>) {
-        return Err(error);
-    }
-    let positions = parsed.positions();
-    let (root, conflicts) = parsed.merge(&positions);
-    match conflicts.into_iter().next() {
-        Some(error) => Err(error),
-        None => Ok((root, positions)),
-    }
-}
-
 impl Document {
+    /// Expands and type-checks the files. Returns the configuration in current spellings, with the positions of its keys.
+    pub(crate) fn resolve<T: ConfigSpec>(&self) -> Result<(Value, Positions), ConfigError> {
+        if let Some(unsafe_reference) = self.files.iter().flat_map(unset).find(|unset| unset.affects_access) {
+            return Err(unsafe_reference.into());
+        }
+        // Warnings need the files as they are written, so references are expanded in a copy.
+        let mut filled = Cow::Borrowed(self);
+        if self.files.iter().any(|file| !file.references.is_empty()) {
+            filled.to_mut().fill();
+        }
+        if let Some(error) = filled.files.iter().find_map(File::first_type_error::<T>) {
+            return Err(error);
+        }
+        let positions = filled.positions();
+        let (root, conflicts) = filled.merge(&positions);
+        match conflicts.into_iter().next() {
+            Some(error) => Err(error),
+            None => Ok((root, positions)),
+        }
+    }
+
     /// Expands variable references.
     pub(crate) fn fill(&mut self) {
         for file in self.files.iter_mut().filter(|file| !file.references.is_empty()) {

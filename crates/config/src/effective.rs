@@ -1,28 +1,25 @@
 //! `piko config print --effective`: the values a command would use and their origins, with secrets redacted.
 
-use std::path::Path;
-
 use piko_units::{ConfigSpec, Secret};
 use serde_json::Value as Json;
 
+use crate::document::{self, Document};
 use crate::error::ConfigError;
 use crate::flags::Flags;
 use crate::keys::{self, Key};
 use crate::load::layered;
 use crate::positions::Positions;
-use crate::{document, print};
+use crate::print;
 
 /// Every key with its value and, where that is not the default, its origin.
 ///
 /// # Errors
 /// As [`load`](crate::load()), except that an incomplete configuration is shown.
 pub fn effective<T: ConfigSpec>(flags: &Flags<T>) -> Result<String, ConfigError> {
-    let (config, ..) = layered(flags)?;
+    let document = document::of_flags(flags)?;
+    let (config, ..) = layered(flags, document.as_ref())?;
     let json = redacted(&config);
-    let positions = match flags.path() {
-        Some(path) => Some(document::parse::<T>(Path::new(&path), flags.expands())?.positions()),
-        None => None,
-    };
+    let positions = document.as_ref().map(Document::positions);
     let origin = |key: &Key| origin(flags, positions.as_ref(), key);
     let value = |key: &Key| {
         let pointer = format!("/{}", key.path.replace('.', "/"));

@@ -9,6 +9,7 @@ use serde_yaml::{Mapping, Value};
 
 use crate::changes::FileKeys;
 use crate::compat::{aliases, switches};
+use crate::document::{self, Document};
 use crate::empty::{self, EmptyOverride};
 use crate::error::ConfigError;
 use crate::flags::Flags;
@@ -18,7 +19,7 @@ use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
-use crate::{document, messages, misspelled, structured};
+use crate::{messages, misspelled, structured, warnings};
 
 /// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
@@ -27,7 +28,26 @@ pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
 
 /// Like [`load`], but also returns a snapshot of the file, which is empty if there is none.
 pub fn load_with_keys<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys), ConfigError> {
-    let (config, file_keys, positions) = layered(flags)?;
+    load_from(flags, document::of_flags(flags)?.as_ref())
+}
+
+/// Like [`load_with_keys`], but also returns the warnings about the files, flags and variables, for a caller that
+/// reports [`ConfigSpec::warnings`] itself. `known` lists the variables of all commands.
+pub fn load_with_warnings<T: ConfigSpec>(
+    flags: &Flags<T>,
+    known: &[String],
+) -> Result<(T, FileKeys, Vec<String>), ConfigError> {
+    let document = document::of_flags(flags)?;
+    let (config, file_keys) = load_from(flags, document.as_ref())?;
+    let warnings = warnings::of_sources(flags, &config, document.as_ref(), known);
+    Ok((config, file_keys, warnings))
+}
+
+fn load_from<T: ConfigSpec>(
+    flags: &Flags<T>,
+    document: Option<&Document>,
+) -> Result<(T, FileKeys), ConfigError> {
+    let (config, file_keys, positions) = layered(flags, document)?;
     config.validate_complete().map_err(|e| located(e, &positions))?;
     Ok((config, file_keys))
 }
@@ -40,9 +60,12 @@ pub fn overrides<T: ConfigSpec>(flags: &Flags<T>) -> Result<Value, ConfigError> 
 }
 
 /// Applies all layers. The result is valid, but may be incomplete.
-pub(crate) fn layered<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys, Positions), ConfigError> {
-    let (mut root, positions) = match flags.path() {
-        Some(path) => document::read::<T>(Path::new(&path), flags.expands())?,
+pub(crate) fn layered<T: ConfigSpec>(
+    flags: &Flags<T>,
+    document: Option<&Document>,
+) -> Result<(T, FileKeys, Positions), ConfigError> {
+    let (mut root, positions) = match document {
+        Some(document) => document.resolve::<T>()?,
         None => (Value::Mapping(Mapping::new()), Positions::default()),
     };
     let file_keys = FileKeys::of(&root, &positions);
@@ -129,7 +152,7 @@ impl Overrides {
 
 /// Checks one file as a command would, ignoring flags and environment overrides.
 pub fn check_file<T: ConfigSpec>(path: &Path, expand: bool) -> Result<T, ConfigError> {
-    let (root, positions) = document::read::<T>(path, expand)?;
+    let (root, positions) = document::parse::<T>(path, expand)?.resolve::<T>()?;
     Ok(finish(&root, |key| positions.file_of(key)).map_err(|e| located(e.invalid, &positions))?.0)
 }
 

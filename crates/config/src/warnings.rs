@@ -23,7 +23,7 @@ const SECRET_FILES: [&str; 4] = ["secret_file", "token_file", "tls.key", "tls.cl
 /// Returns the warnings about a loaded configuration. `known` lists the variables of all commands, since several may
 /// share one environment.
 pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -> Vec<String> {
-    let document = read_document(flags);
+    let document = document::of_flags(flags).ok().flatten();
     let positions = document.as_ref().map(Document::positions);
     let mut all: Vec<_> =
         of_settings(config, positions.as_ref()).iter().map(|warning| shown(warning)).collect();
@@ -31,17 +31,8 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     all
 }
 
-/// Returns only the warnings about the files, flags and variables, for a caller that reports [`ConfigSpec::warnings`]
-/// itself.
-pub fn source_warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -> Vec<String> {
-    of_sources(flags, config, read_document(flags).as_ref(), known)
-}
-
-fn read_document<T: ConfigSpec>(flags: &Flags<T>) -> Option<Document> {
-    document::parse::<T>(Path::new(&flags.path()?), flags.expands()).ok()
-}
-
-fn of_sources<T: ConfigSpec>(
+/// Returns the warnings about the files, flags and variables.
+pub(crate) fn of_sources<T: ConfigSpec>(
     flags: &Flags<T>,
     config: &T,
     document: Option<&Document>,

@@ -93,15 +93,21 @@ pub(crate) fn load<T: ConfigSpec + 'static>(flags: &Flags<T>) -> anyhow::Result<
 pub(crate) fn load_with_keys<T: ConfigSpec + 'static>(
     flags: &Flags<T>,
 ) -> anyhow::Result<(T, settings::FileKeys)> {
-    settings::load_with_keys(flags).map_err(|error| {
-        let path = flags.path().unwrap_or_default();
-        let Some(command) = Kind::other_command::<T>(Path::new(&path)) else { return error.into() };
-        let problem = format!("{path} is for `{command}`");
-        match gateway::require(&problem) {
-            Ok(()) => anyhow::Error::from(error).context(problem),
-            Err(unsupported) => unsupported.into(),
-        }
-    })
+    settings::load_with_keys(flags).map_err(|error| load_error(flags, error))
+}
+
+/// Adds to an error of loading that the file is meant for another command, if it is.
+pub(crate) fn load_error<T: ConfigSpec + 'static>(
+    flags: &Flags<T>,
+    error: settings::ConfigError,
+) -> anyhow::Error {
+    let path = flags.path().unwrap_or_default();
+    let Some(command) = Kind::other_command::<T>(Path::new(&path)) else { return error.into() };
+    let problem = format!("{path} is for `{command}`");
+    match gateway::require(&problem) {
+        Ok(()) => anyhow::Error::from(error).context(problem),
+        Err(unsupported) => unsupported.into(),
+    }
 }
 
 /// Initializes a long-running command: logging, core dumps, the file descriptor limit and configuration warnings.

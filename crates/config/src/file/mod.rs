@@ -33,6 +33,7 @@ impl Context {
 }
 
 /// One file in current spellings. References are not expanded yet.
+#[derive(Clone)]
 pub(crate) struct File {
     pub(crate) path: PathBuf,
     pub(crate) text: String,
