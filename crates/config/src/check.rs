@@ -262,8 +262,11 @@ fn parent(key: &str) -> Option<&str> {
 
 /// Removes a key or a list item. Returns whether it was present.
 pub(crate) fn remove_key(root: &mut Value, key: &str) -> bool {
-    let (parent, last) = key.rsplit_once('.').unwrap_or(("", key));
-    let Some(parent) = keys::lookup_mut(root, parent) else { return false };
+    let Some(parts) = keys::parts_in(root, key) else { return false };
+    let Some((last, above)) = parts.split_last() else { return false };
+    let Some(parent) = above.iter().try_fold(root, |at, part| keys::child_mut(at, part)) else {
+        return false;
+    };
     match keys::part(last) {
         (name, None) => parent.as_mapping_mut().is_some_and(|all| all.shift_remove(name).is_some()),
         (name, Some(index)) => match parent.get_mut(name).and_then(Value::as_sequence_mut) {

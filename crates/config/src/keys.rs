@@ -194,6 +194,16 @@ pub(crate) fn child<'v>(parent: &'v Value, text: &str) -> Option<&'v Value> {
     index.map_or(Some(value), |index| value.get(index))
 }
 
+/// Mutable version of [`child`].
+pub(crate) fn child_mut<'v>(parent: &'v mut Value, text: &str) -> Option<&'v mut Value> {
+    let (name, index) = part(text);
+    let value = parent.get_mut(name)?;
+    match index {
+        Some(index) => value.get_mut(index),
+        None => Some(value),
+    }
+}
+
 /// The value at a path whose names contain no dots.
 pub(crate) fn lookup<'v>(root: &'v Value, path: &str) -> Option<&'v Value> {
     path.split('.').try_fold(root, child)
@@ -201,13 +211,7 @@ pub(crate) fn lookup<'v>(root: &'v Value, path: &str) -> Option<&'v Value> {
 
 /// Mutable version of [`lookup`].
 pub(crate) fn lookup_mut<'v>(root: &'v mut Value, path: &str) -> Option<&'v mut Value> {
-    path.split('.').filter(|part| !part.is_empty()).map(part).try_fold(root, |at, (name, index)| {
-        let value = at.get_mut(name)?;
-        match index {
-            Some(index) => value.get_mut(index),
-            None => Some(value),
-        }
-    })
+    path.split('.').filter(|part| !part.is_empty()).try_fold(root, child_mut)
 }
 
 /// Sets the value at a path, creating intermediate mappings.

@@ -37,3 +37,14 @@ fn the_readable_key_of_any_tenant_is_reported() {
         assert!(outcome.stderr.contains(&warning), "{id}: {outcome:?}");
     }
 }
+
+#[test]
+fn every_error_in_any_endpoint_is_reported() {
+    for id in IDS {
+        let text = format!("proxy:\n  endpoints:\n    {id}:\n      first_typo: 1\n      second_typo: 2\n");
+        let outcome = WorkDir::with(&[("server.yaml", &text)]).run("config check server.yaml", &[]);
+        for place in ["server.yaml:4:7: ", "server.yaml:5:7: "] {
+            assert!(outcome.stderr.contains(place), "{id}: {outcome:?}");
+        }
+    }
+}
