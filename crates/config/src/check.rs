@@ -210,7 +210,11 @@ impl Search<'_> {
     /// section that has lost any key. Such a port only appears to be open.
     fn has_changed_subject_of(&self, warning: &str) -> bool {
         let Some((key, _)) = warning.split_once(": ") else { return false };
-        let key = self.as_written(key);
+        let mut key = self.as_written(key);
+        // A warning about an empty token key says that its whole section has none.
+        if let Some(owner) = token_key_owner(&key) {
+            key = format!("{owner}.auth");
+        }
         let mut lost = self.removed.iter().filter(|removal| parent(&removal.key) == Some(&key));
         lost.any(|removal| removal.caused_by.is_some() || key.ends_with(".auth"))
     }

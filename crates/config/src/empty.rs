@@ -60,7 +60,7 @@ pub(crate) fn has_value(root: &Value, key: &str) -> bool {
 
 /// The port or tenant that `key` holds a token key for: `proxy` for `proxy.auth.hmac_secret_key`.
 pub(crate) fn token_key_owner(key: &str) -> Option<&str> {
-    let (owner, name) = key.split_once(".auth.")?;
+    let (owner, name) = key.rsplit_once(".auth.")?;
     AUTH_KEYS.contains(&name).then_some(owner)
 }
 
