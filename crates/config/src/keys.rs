@@ -170,7 +170,7 @@ pub(crate) fn part(text: &str) -> (&str, Option<usize>) {
 
 /// The ways to split the first part off a path, shortest first, each with the rest. There are several because a name that
 /// the user chooses, such as a tenant's ID, may contain dots.
-pub(crate) fn splits(path: &str) -> impl Iterator<Item = (&str, Option<&str>)> {
+pub(crate) fn splits(path: &str) -> impl DoubleEndedIterator<Item = (&str, Option<&str>)> {
     let at_dots = path.match_indices('.').map(|(at, _)| (&path[..at], Some(&path[at + 1..])));
     at_dots.chain([(path, None)])
 }

@@ -104,7 +104,7 @@ impl Positions {
 
     /// Returns all positions of a key: a list may be spread over several files.
     pub(crate) fn all(&self, key: &str) -> Vec<String> {
-        let has = |source: &&Source| keys::lookup(&source.root, key).is_some();
+        let has = |source: &&Source| keys::parts_in(&source.root, key).is_some();
         let show = |source: &Source| {
             let path = source.path.display();
             self.position_in(source, key).map_or_else(|| path.to_string(), |at| format!("{path}:{at}"))
@@ -129,8 +129,7 @@ impl Positions {
         let mut candidates: Vec<(&Source, &Value)> = files.iter().map(|file| (file, &file.root)).collect();
         let mut written = String::new();
         let mut is_present = true;
-        let parts = files.iter().find_map(|file| keys::parts_in(&file.root, key));
-        for part in parts.unwrap_or_else(|| key.split('.').collect()) {
+        for part in parts_of(files, key) {
             let (name, index) = keys::part(part);
             let below: Vec<_> =
                 candidates.iter().filter_map(|(file, value)| Some((*file, value.get(name)?))).collect();
@@ -167,6 +166,17 @@ impl Positions {
     fn position_in(&self, source: &Source, key: &str) -> Option<Position> {
         source.lines.nearest_spelling(key, &source.renamed)
     }
+}
+
+/// Splits a key as the file that has the most of it does. The rest of the key is split at every dot.
+fn parts_of<'k>(files: &[Source], key: &'k str) -> Vec<&'k str> {
+    for (start, rest) in keys::splits(key).rev() {
+        if let Some(mut parts) = files.iter().find_map(|file| keys::parts_in(&file.root, start)) {
+            parts.extend(rest.into_iter().flat_map(|rest| rest.split('.')));
+            return parts;
+        }
+    }
+    key.split('.').collect()
 }
 
 #[cfg(test)]

@@ -48,3 +48,19 @@ fn every_error_in_any_endpoint_is_reported() {
         }
     }
 }
+
+#[test]
+fn an_error_in_any_endpoint_names_the_included_file() {
+    for id in IDS {
+        let entry = format!("proxy:\n  endpoints:\n    {id}:\n      rate_limit:\n        per: 1s\n");
+        for (first, place) in [
+            ("proxy: {endpoints: {other: {}}}", "second.yaml:4:7: "),
+            (entry.as_str(), "is already set in first.yaml:5:9"),
+        ] {
+            let main = "include: [first.yaml, second.yaml]";
+            let dir = WorkDir::with(&[("server.yaml", main), ("first.yaml", first), ("second.yaml", &entry)]);
+            let outcome = dir.run("config check server.yaml", &[]);
+            assert!(outcome.stderr.contains(place), "{id}: {outcome:?}");
+        }
+    }
+}
