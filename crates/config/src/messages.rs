@@ -17,14 +17,17 @@ pub(crate) fn without_fragment(message: String, key: &str, text: &str) -> String
     if let Some((key, _)) = key.split_once(':') {
         return format!("{key}: needs a space after its colon");
     }
-    let (section, name) = key.rsplit_once('.').unwrap_or(("", key));
-    let is_bare = |(at, _): (usize, &str)| {
+    let is_bare = |(at, name): (usize, &str)| {
         text[..at].trim_end().ends_with(',') && text[at + name.len()..].trim_start().starts_with([',', '}'])
     };
-    if section.is_empty() || !text.match_indices(name).any(is_bare) {
-        return message;
+    for (section, name) in keys::splits(key) {
+        if name.is_some_and(|name| text.match_indices(name).any(is_bare)) {
+            return format!(
+                "{section}: has a key without a value; inside {{…}}, a value with a comma needs quotes"
+            );
+        }
     }
-    format!("{section}: has a key without a value; inside {{…}}, a value with a comma needs quotes")
+    message
 }
 
 /// Strips the position that serde_yaml appends, since it is printed before the message instead.

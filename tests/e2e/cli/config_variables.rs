@@ -71,6 +71,7 @@ fn a_list_in_brackets_is_refused() {
 fn a_secret_that_is_read_as_a_key_is_not_shown() {
     for (auth, hint) in [
         ("{hmac_secret_key: pass,hunter2}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,hunter2.hunter2}", "a value with a comma needs quotes"),
         ("{hmac_secret_key:hunter2.hunter2}", "hmac_secret_key: needs a space after its colon"),
     ] {
         let tenants = format!("[{{id: a, auth: {auth}}}]");
