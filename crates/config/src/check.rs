@@ -210,13 +210,16 @@ impl Search<'_> {
     /// section that has lost any key. Such a port only appears to be open.
     fn has_changed_subject_of(&self, warning: &str) -> bool {
         let Some((key, _)) = warning.split_once(": ") else { return false };
-        let mut key = self.as_written(key);
+        let key = self.as_written(key);
         // A warning about an empty token key says that its whole section has none.
-        if let Some(owner) = token_key_owner(&key) {
-            key = format!("{owner}.auth");
+        if let Some(owner) = token_key_owner(&key).or_else(|| key.strip_suffix(".auth")) {
+            let section = format!("{owner}.auth.");
+            if self.removed.iter().any(|removal| removal.key.starts_with(&section)) {
+                return true;
+            }
         }
         let mut lost = self.removed.iter().filter(|removal| parent(&removal.key) == Some(&key));
-        lost.any(|removal| removal.caused_by.is_some() || key.ends_with(".auth"))
+        lost.any(|removal| removal.caused_by.is_some())
     }
 
     /// Maps list indexes in `key` back to the original document, accounting for removed items.

@@ -142,10 +142,12 @@ fn an_empty_key_that_leaves_a_tenant_open_is_reported() {
 
 #[test]
 fn a_refused_key_of_a_tenant_is_not_reported_as_empty() {
-    let text = "proxy: {tenants: {a: {domains: [a.test], auth: {hmac_secret_key: short}}}}";
-    let outcome = WorkDir::with(&[("server.yaml", text)]).run("config check server.yaml", &[]);
-    assert!(outcome.stderr.contains("error: "), "{outcome:?}");
-    assert!(!outcome.stderr.contains("is empty"), "{outcome:?}");
+    for auth in ["{hmac_secret_key: short}", "{jwks: {endpoint: 'ftp://keys.test'}}"] {
+        let text = format!("proxy: {{tenants: {{a: {{domains: [a.test], auth: {auth}}}}}}}");
+        let outcome = WorkDir::with(&[("server.yaml", &text)]).run("config check server.yaml", &[]);
+        assert!(outcome.stderr.contains("error: "), "{outcome:?}");
+        assert!(!outcome.stderr.contains("do not need a token"), "{outcome:?}");
+    }
 }
 
 #[test]
