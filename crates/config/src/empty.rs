@@ -73,8 +73,9 @@ pub(crate) fn open_port<'k>(root: &Value, key: &'k str) -> Option<&'k str> {
     (!has_key && !has_tenants).then_some(port)
 }
 
-/// Returns the token keys of the tenants whose clients need no token, since neither they nor the proxy port have a key.
-pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
+/// Returns the `auth` sections of the tenants whose clients need no token, since neither they nor the proxy port have a
+/// key.
+pub(crate) fn sections_of_open_tenants(config: &Json) -> BTreeSet<String> {
     let proxy = &config["proxy"];
     let mut all = BTreeSet::new();
     let has_key = |owner: &Json| has_token_key(&serde_yaml::to_value(&owner["auth"]).unwrap_or_default());
@@ -83,10 +84,16 @@ pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
     }
     for (id, tenant) in proxy["tenants"].as_object().into_iter().flatten() {
         if !has_key(tenant) {
-            all.extend(AUTH_KEYS.map(|name| format!("proxy.tenants.{id}.auth.{name}")));
+            all.insert(format!("proxy.tenants.{id}.auth"));
         }
     }
     all
+}
+
+/// Returns the token keys in the [`sections_of_open_tenants`].
+pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
+    let sections = sections_of_open_tenants(config);
+    sections.iter().flat_map(|section| AUTH_KEYS.map(|name| keys::below(section, name))).collect()
 }
 
 /// Whether an `auth` section enables token authentication.
@@ -97,6 +104,13 @@ fn has_token_key(auth: &Value) -> bool {
 /// The warning for one of the [`keys_of_open_tenants`] that someone has set to an empty value.
 pub(crate) fn open_tenant_warning(key: &str, origin: &str) -> String {
     format!("{key}: is empty ({origin}), so the tenant's clients do not need a token")
+}
+
+/// The warning for one of the [`sections_of_open_tenants`] that someone has written without any token key.
+pub(crate) fn keyless_tenant_warning(section: &str, origin: &str) -> String {
+    format!(
+        "{section}: has no key ({origin}), so the tenant's clients do not need a token; set one, or remove the section"
+    )
 }
 
 /// Rejects the first override that disables a guard. `root` has all layers applied. An empty value that replaces

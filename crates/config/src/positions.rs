@@ -42,10 +42,15 @@ pub(crate) struct ResolvedKey<'p> {
 }
 
 impl<'p> ResolvedKey<'p> {
+    /// The key's value in its file.
+    pub(crate) fn value(&self) -> Option<&'p Value> {
+        let root = &self.source.root;
+        keys::parts_in(root, &self.key)?.into_iter().try_fold(root, keys::child)
+    }
+
     /// The key's value, if that is a string.
     pub(crate) fn text(&self) -> Option<&'p str> {
-        let root = &self.source.root;
-        keys::parts_in(root, &self.key)?.into_iter().try_fold(root, keys::child)?.as_str()
+        self.value()?.as_str()
     }
 }
 

@@ -4,11 +4,14 @@ use std::path::Path;
 
 use piko_units::{ConfigSpec, Secret};
 use serde_json::Value as Json;
+use serde_yaml::Mapping;
 
 use crate::blank::Contents;
 use crate::compat::removed;
 use crate::document::{self, Document};
-use crate::empty::{AUTH_KEYS, keys_of_open_tenants, open_tenant_warning, token_key_owner};
+use crate::empty::{
+    AUTH_KEYS, keyless_tenant_warning, open_tenant_warning, sections_of_open_tenants, token_key_owner,
+};
 use crate::file::File;
 use crate::flags::Flags;
 use crate::inline_secrets::no_file_hint;
@@ -124,7 +127,7 @@ fn of_files(json: &Json, positions: Option<&Positions>) -> Vec<String> {
         all.extend(world_readable(Path::new(path)).map(|hint| format!("{key}: {hint}")));
     }
     if let Some(positions) = positions {
-        all.extend(empty_tenant_keys(json, positions));
+        all.extend(open_tenants(json, positions));
         // Header values are redacted in case they are secret, but most are not.
         let is_secret = |key: &str, text: &str| {
             text == Secret::SHOWN && !(key.starts_with("proxy.endpoints.") && key.contains(".headers."))
@@ -139,15 +142,21 @@ fn of_files(json: &Json, positions: Option<&Positions>) -> Vec<String> {
     all
 }
 
-/// Warns about each empty key in the file that leaves a tenant open, as an unset value in a template does.
-fn empty_tenant_keys(json: &Json, positions: &Positions) -> Vec<String> {
-    let describe = |key: String| {
-        if !positions.find(&key)?.is_present {
+/// Warns about each tenant whose `auth` section in the file leaves it open, as an unset value in a template does.
+fn open_tenants(json: &Json, positions: &Positions) -> Vec<String> {
+    let describe = |section: String| {
+        let is_present = |key: &String| positions.find(key).is_some_and(|resolved| resolved.is_present);
+        if let Some(key) = AUTH_KEYS.map(|name| keys::below(&section, name)).into_iter().find(is_present) {
+            return Some(open_tenant_warning(&key, &positions.show(&key)?));
+        }
+        // `auth: {}` is deliberate.
+        let written = positions.find(&section)?.value()?;
+        if written.as_mapping().is_some_and(Mapping::is_empty) {
             return None;
         }
-        Some(open_tenant_warning(&key, &positions.show(&key)?))
+        Some(keyless_tenant_warning(&section, &positions.show(&section)?))
     };
-    keys_of_open_tenants(json).into_iter().filter_map(describe).take(references::MAX_REPORTED).collect()
+    sections_of_open_tenants(json).into_iter().filter_map(describe).take(references::MAX_REPORTED).collect()
 }
 
 /// Whether it is the URL of a store without credentials. Other URLs may have a secret in their path.

@@ -125,6 +125,8 @@ fn an_empty_key_that_leaves_a_tenant_open_is_reported() {
     let key = "0123456789abcdef0123456789abcdef";
     for (shared, own, warnings) in [
         ("{}", "{hmac_secret_key: ''}", 1),
+        ("{}", "", 1),
+        ("{}", "{jwks: {cache_ttl: 7m}}", 1),
         ("{}", "{}", 0),
         ("{}", "{hmac_secret_key: KEY, rsa_public_key: ''}", 0),
         ("{hmac_secret_key: KEY}", "{hmac_secret_key: ''}", 0),
