@@ -280,11 +280,7 @@ impl Dynamic {
     fn side_effects(&self, running: &Overlay, next: &Overlay, contested: &Contested) -> Vec<String> {
         let changed_tenants = next.changed_keys(running).filter(|key| key.is_tenant());
         let shared = changed_tenants.take(MAX_SIDE_EFFECTS).filter_map(|key| shared_key_warning(next, key));
-        let closed = next.errors.iter().filter(|(key, _)| !running.errors.contains_key(*key));
-        let closed = closed.map(|(key, error)| {
-            let state = if error.closed { "now closed" } else { "not in effect" };
-            format!("{key} is {state}: {}", error.message)
-        });
+        let closed = next.errors_since(running);
         let contested = contested.iter().map(|(resource, agent)| {
             let entry = next.hosts.owner(resource).map(|owner| format!("endpoints/{owner}"));
             let entry = entry.as_deref().unwrap_or("a tenant's domain or wildcard");

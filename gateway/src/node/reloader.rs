@@ -101,7 +101,7 @@ impl Reloader {
             warn!("{warning}");
         }
         // The compiler has already logged the warnings about dynamic entries, so they are only reported.
-        warnings.extend(snapshot.overlay.warnings(snapshot.overlay.keys()));
+        warnings.extend(snapshot.overlay.reload_warnings(&running.overlay));
         self.report(ReloadEffects { closed: recheck.closed().await, key_set_warnings, warnings });
         Ok(counts)
     }

@@ -131,6 +131,21 @@ async fn the_file_wins_and_required_endpoints_wait_for_their_entry() {
 }
 
 #[tokio::test]
+async fn a_reload_reports_the_entries_that_it_closes() {
+    require!("redis-server");
+    let redis = Redis::start().await;
+    let cluster = Cluster::with_store(1, &redis, json!({})).await;
+    call(&cluster.nodes[0], "PUT /config/tenants/acme", "{proxy: {domains: [acme.test]}}").await;
+
+    let take_domain = |config: &mut Value| {
+        config["proxy"]["tenants"] = json!({ "globex": { "domains": ["acme.test"] } });
+    };
+    let reloaded = cluster.reload(0, take_domain).await;
+    assert_eq!(reloaded.status, 200);
+    assert!(reloaded.text().contains("tenants/acme is now closed: "), "{}", reloaded.text());
+}
+
+#[tokio::test]
 async fn a_write_leaves_the_limits_and_connections_of_other_entries_alone() {
     require!("redis-server");
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -136,6 +136,15 @@ impl Overlay {
         file.chain(self.keys().filter_map(|key| Some((key.name(), self.entry(key)?))))
     }
 
+    /// Describes each entry that has an error now, and had none in `before`.
+    pub(crate) fn errors_since(&self, before: &Overlay) -> impl Iterator<Item = String> {
+        let new = self.errors.iter().filter(|(key, _)| !before.errors.contains_key(*key));
+        new.map(|(key, error)| {
+            let state = if error.closed { "now closed" } else { "not in effect" };
+            format!("{key} is {state}: {}", error.message)
+        })
+    }
+
     /// Returns the warnings that the entries `keys` would get if they were in the file.
     pub(crate) fn warnings<'k>(&self, keys: impl Iterator<Item = &'k EntryKey>) -> Vec<String> {
         let (tenants, keys): (Vec<_>, Vec<_>) = keys.partition(|key| key.is_tenant());
@@ -155,12 +164,13 @@ impl Overlay {
             }
         }
 
-        let mut shown: Vec<_> =
-            all.iter().take(MAX_WARNINGS).map(|warning| format!("{warning:.MAX_MESSAGE$}")).collect();
-        if all.len() > MAX_WARNINGS {
-            shown.push(format!("and {} more warnings", all.len() - MAX_WARNINGS));
-        }
-        shown
+        bounded(&all)
+    }
+
+    /// Returns the warnings about the entries after a reload of the file, starting with those that it has closed.
+    pub(crate) fn reload_warnings(&self, before: &Overlay) -> Vec<String> {
+        let errors: Vec<_> = self.errors_since(before).collect();
+        [bounded(&errors), self.warnings(self.keys())].concat()
     }
 
     /// Returns the pattern of the endpoints that an entry is meant for. It is `None` if the entry's name is invalid, or
@@ -206,4 +216,14 @@ impl Overlay {
             Some(format!("{:012x}", digest::truncate(&digest::of_document(document))))
         }
     }
+}
+
+/// Limits the number and the length of warnings.
+fn bounded(all: &[String]) -> Vec<String> {
+    let mut shown: Vec<_> =
+        all.iter().take(MAX_WARNINGS).map(|warning| format!("{warning:.MAX_MESSAGE$}")).collect();
+    if all.len() > MAX_WARNINGS {
+        shown.push(format!("and {} more warnings", all.len() - MAX_WARNINGS));
+    }
+    shown
 }
