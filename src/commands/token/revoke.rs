@@ -130,7 +130,8 @@ fn summary(entry: &Value, nodes: &[Value], is_lift: bool) -> String {
     let target = format!("{kind} {value}{scope} on {confirmed} of {} nodes", nodes.len());
     if is_lift && entry["deleted"] == true {
         return format!(
-            "undid the last deletion of {target}\nits tokens from before that are valid again, unless revoked\n"
+            "undid the last deletion of {target}\nits tokens are valid again, unless they are revoked or older \
+             than an earlier deletion\n"
         );
     }
     if is_lift {
