@@ -19,7 +19,7 @@ use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
-use crate::{messages, misspelled, structured, warnings};
+use crate::{messages, misspelled, structured};
 
 /// The configuration of a command: file, then environment, then flags; validated.
 pub fn load<T: ConfigSpec>(flags: &Flags<T>) -> Result<T, ConfigError> {
@@ -31,19 +31,8 @@ pub fn load_with_keys<T: ConfigSpec>(flags: &Flags<T>) -> Result<(T, FileKeys), 
     load_from(flags, document::of_flags(flags)?.as_ref())
 }
 
-/// Like [`load_with_keys`], but also returns the warnings about the files, flags and variables, for a caller that
-/// reports [`ConfigSpec::warnings`] itself. `known` lists the variables of all commands.
-pub fn load_with_warnings<T: ConfigSpec>(
-    flags: &Flags<T>,
-    known: &[String],
-) -> Result<(T, FileKeys, Vec<String>), ConfigError> {
-    let document = document::of_flags(flags)?;
-    let (config, file_keys) = load_from(flags, document.as_ref())?;
-    let warnings = warnings::of_sources(flags, &config, document.as_ref(), known);
-    Ok((config, file_keys, warnings))
-}
-
-fn load_from<T: ConfigSpec>(
+/// Like [`load_with_keys`], for a file that is already parsed.
+pub(crate) fn load_from<T: ConfigSpec>(
     flags: &Flags<T>,
     document: Option<&Document>,
 ) -> Result<(T, FileKeys), ConfigError> {

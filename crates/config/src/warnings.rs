@@ -7,15 +7,18 @@ use serde_json::Value as Json;
 use serde_yaml::Mapping;
 
 use crate::blank::Contents;
+use crate::changes::FileKeys;
 use crate::compat::removed;
 use crate::document::{self, Document};
 use crate::empty::{
     AUTH_KEYS, keyless_tenant_warning, open_tenant_warning, sections_of_open_tenants, token_key_owner,
 };
+use crate::error::ConfigError;
 use crate::file::File;
 use crate::flags::Flags;
 use crate::inline_secrets::no_file_hint;
 use crate::keys::{self, Key};
+use crate::load::load_from;
 use crate::positions::Positions;
 use crate::terminal::shown;
 use crate::{effective, expand, references, structured};
@@ -34,8 +37,20 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     all
 }
 
+/// Like [`load_with_keys`](crate::load_with_keys), but also returns the warnings about the files, flags and variables, for a caller that
+/// reports [`ConfigSpec::warnings`] itself. `known` lists the variables of all commands.
+pub fn load_with_warnings<T: ConfigSpec>(
+    flags: &Flags<T>,
+    known: &[String],
+) -> Result<(T, FileKeys, Vec<String>), ConfigError> {
+    let document = document::of_flags(flags)?;
+    let (config, file_keys) = load_from(flags, document.as_ref())?;
+    let warnings = of_sources(flags, &config, document.as_ref(), known);
+    Ok((config, file_keys, warnings))
+}
+
 /// Returns the warnings about the files, flags and variables.
-pub(crate) fn of_sources<T: ConfigSpec>(
+fn of_sources<T: ConfigSpec>(
     flags: &Flags<T>,
     config: &T,
     document: Option<&Document>,
