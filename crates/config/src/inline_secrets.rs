@@ -66,6 +66,11 @@ pub fn no_file_hint(unknown: &str, nearest: &str) -> Option<String> {
     Some(format!("{nearest} takes no path, and has no counterpart for a file; {hint}"))
 }
 
+/// Whether a key of this name holds a secret, in any section.
+pub(crate) fn holds_secret(name: &str) -> bool {
+    SECRETS.iter().any(|(pattern, _)| pattern.rsplit('.').next() == Some(name))
+}
+
 /// The values that a pattern names, with their keys.
 fn select<'v>(root: &'v Value, pattern: &str) -> Vec<(String, &'v Value)> {
     let mut found = vec![(String::new(), root)];

@@ -72,6 +72,13 @@ fn a_secret_that_is_read_as_a_key_is_not_shown() {
     for (auth, hint) in [
         ("{hmac_secret_key: pass,hunter2}", "a value with a comma needs quotes"),
         ("{hmac_secret_key: pass,hunter2.hunter2}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,hunter2:tail}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,hunter2: tail}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass, hunter2.hunter2: tail}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,'hunter2'}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,?hunter2}", "a value with a comma needs quotes"),
+        ("{jwks: {endpoint: https://user:pass,hunter2: tail}}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key:hunter2.x,x}", "hmac_secret_key: needs a space after its colon"),
         ("{hmac_secret_key:hunter2.hunter2}", "hmac_secret_key: needs a space after its colon"),
     ] {
         let tenants = format!("[{{id: a, auth: {auth}}}]");
