@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
-use serde_yaml::Value;
+use serde_yaml::{Mapping, Value};
 
 use crate::error::ConfigError;
 use crate::input::yaml;
@@ -90,27 +90,27 @@ pub(crate) fn sections_of_open_tenants(config: &Json) -> BTreeSet<String> {
     all
 }
 
-/// Returns the token keys in the [`sections_of_open_tenants`].
-pub(crate) fn keys_of_open_tenants(config: &Json) -> BTreeSet<String> {
-    let sections = sections_of_open_tenants(config);
-    sections.iter().flat_map(|section| AUTH_KEYS.map(|name| keys::below(section, name))).collect()
-}
-
 /// Whether an `auth` section enables token authentication.
 fn has_token_key(auth: &Value) -> bool {
     AUTH_KEYS.iter().any(|name| has_value(auth, name))
 }
 
-/// The warning for one of the [`keys_of_open_tenants`] that someone has set to an empty value.
-pub(crate) fn open_tenant_warning(key: &str, origin: &str) -> String {
-    format!("{key}: is empty ({origin}), so the tenant's clients do not need a token")
-}
-
-/// The warning for one of the [`sections_of_open_tenants`] that someone has written without any token key.
-pub(crate) fn keyless_tenant_warning(section: &str, origin: &str) -> String {
-    format!(
-        "{section}: has no key ({origin}), so the tenant's clients do not need a token; set one, or remove the section"
-    )
+/// Returns the warning for one of the [`sections_of_open_tenants`], unless it is written as `{}`, which is deliberate.
+/// `written` returns the value of a key as the user wrote it, and `origin_of` returns where that was.
+pub(crate) fn open_tenant_warning<'v>(
+    section: &str,
+    written: impl Fn(&str) -> Option<&'v Value>,
+    origin_of: impl Fn(&str) -> Option<String>,
+) -> Option<String> {
+    const EFFECT: &str = "so the tenant's clients do not need a token";
+    let token_keys = AUTH_KEYS.map(|name| keys::below(section, name));
+    if let Some(key) = token_keys.iter().find(|key| written(key).is_some()) {
+        return Some(format!("{key}: is empty ({}), {EFFECT}", origin_of(key)?));
+    }
+    if written(section)?.as_mapping().is_some_and(Mapping::is_empty) {
+        return None;
+    }
+    Some(format!("{section}: has no key ({}), {EFFECT}; set one, or remove the section", origin_of(section)?))
 }
 
 /// Rejects the first override that disables a guard. `root` has all layers applied. An empty value that replaces

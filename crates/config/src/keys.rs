@@ -187,6 +187,17 @@ pub(crate) fn parts_in<'p>(root: &Value, path: &'p str) -> Option<Vec<&'p str>> 
     })
 }
 
+/// The value at a path whose names may contain dots.
+pub(crate) fn find<'v>(root: &'v Value, path: &str) -> Option<&'v Value> {
+    splits(path).find_map(|(first, rest)| {
+        let value = child(root, first)?;
+        match rest {
+            Some(rest) => find(value, rest),
+            None => Some(value),
+        }
+    })
+}
+
 /// The value that one part of a path names in `parent`.
 pub(crate) fn child<'v>(parent: &'v Value, text: &str) -> Option<&'v Value> {
     let (name, index) = part(text);

@@ -44,8 +44,7 @@ pub(crate) struct ResolvedKey<'p> {
 impl<'p> ResolvedKey<'p> {
     /// The key's value in its file.
     pub(crate) fn value(&self) -> Option<&'p Value> {
-        let root = &self.source.root;
-        keys::parts_in(root, &self.key)?.into_iter().try_fold(root, keys::child)
+        keys::find(&self.source.root, &self.key)
     }
 
     /// The key's value, if that is a string.
@@ -109,7 +108,7 @@ impl Positions {
 
     /// Returns all positions of a key: a list may be spread over several files.
     pub(crate) fn all(&self, key: &str) -> Vec<String> {
-        let has = |source: &&Source| keys::parts_in(&source.root, key).is_some();
+        let has = |source: &&Source| keys::find(&source.root, key).is_some();
         let show = |source: &Source| {
             let path = source.path.display();
             self.position_in(source, key).map_or_else(|| path.to_string(), |at| format!("{path}:{at}"))

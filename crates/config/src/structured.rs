@@ -5,7 +5,7 @@ use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::compat::switches;
-use crate::empty::{is_guard, keys_of_open_tenants, open_tenant_warning};
+use crate::empty::{is_guard, open_tenant_warning, sections_of_open_tenants};
 use crate::error::ConfigError;
 use crate::expand;
 use crate::input::limits::Budget;
@@ -28,26 +28,28 @@ pub(crate) fn parse(key: &Key, text: &str) -> Result<Value, Invalid> {
 /// Rejects a reference such as `${KEY}` in a guard. Call it if the file's references are expanded: the author then
 /// expects the same here, and the text of the reference could become a password that anyone can guess.
 pub(crate) fn check_references<T: ConfigSpec>() -> Result<(), ConfigError> {
-    for entry in entries(&keys::of::<T>()) {
-        let Some(reference) = reference_in(&entry.text) else { continue };
-        if is_guard(&entry.key) && expand::quotable(reference).is_some() {
-            let message = not_expanded(&entry.key, reference);
-            return Err(ConfigError::Value { origin: entry.variable, message });
+    for variable in variables(&keys::of::<T>()) {
+        for (key, reference) in variable.references() {
+            if is_guard(&key) && expand::quotable(&reference).is_some() {
+                let message = not_expanded(&key, &reference);
+                return Err(ConfigError::Value { origin: variable.name, message });
+            }
         }
     }
     Ok(())
 }
 
-/// Warns about what a template may have left in a variable: a reference, or an empty key for a tenant's clients.
+/// Warns about what a template may have left in a variable: a reference, or no key for a tenant's clients.
 pub(crate) fn warnings(keys: &[Key], config: &Json) -> Vec<String> {
-    let open_keys = keys_of_open_tenants(config);
+    let open_sections = sections_of_open_tenants(config);
     let mut all = Vec::new();
-    for Entry { variable, key, text } in entries(keys) {
-        if let Some(reference) = reference_in(&text) {
-            all.push(format!("{variable}: {}", not_expanded(&key, reference)));
+    for variable in variables(keys) {
+        for (key, reference) in variable.references() {
+            all.push(format!("{}: {}", variable.name, not_expanded(&key, &reference)));
         }
-        if open_keys.contains(&key) {
-            all.push(open_tenant_warning(&key, &variable));
+        let written = |key: &str| keys::find(&variable.root, key);
+        for section in &open_sections {
+            all.extend(open_tenant_warning(section, written, |_| Some(variable.name.clone())));
         }
     }
     all.truncate(MAX_REPORTED);
@@ -61,27 +63,32 @@ fn not_expanded(key: &str, reference: &str) -> String {
     )
 }
 
-/// A string in a structured variable.
-struct Entry {
-    variable: String,
-    key: String,
-    text: String,
+/// A structured variable that is set.
+struct Variable {
+    name: String,
+    /// The value, below the sections that a file would have around it.
+    root: Value,
 }
 
-/// Returns the strings in the structured variables of this environment.
-fn entries(keys: &[Key]) -> Vec<Entry> {
+impl Variable {
+    /// Returns the references in the variable's strings, each with its key.
+    fn references(&self) -> Vec<(String, String)> {
+        let json = serde_json::to_value(&self.root).unwrap_or_default();
+        keys::scalars(&json, |_, value| reference_in(value.as_str()?).map(str::to_owned))
+    }
+}
+
+/// Returns the structured variables of this environment.
+fn variables(keys: &[Key]) -> Vec<Variable> {
     let mut all = Vec::new();
     for key in keys.iter().filter(|key| key.shape == Shape::Structs) {
-        let variable = keys::env(&key.path);
-        let Ok(text) = std::env::var(&variable) else { continue };
+        let name = keys::env(&key.path);
+        let Ok(text) = std::env::var(&name) else { continue };
         // Loading reports an invalid variable.
         let Ok(value) = parse(key, &text) else { continue };
         let mut root = Value::Null;
         keys::put(&mut root, &key.path, value);
-        let json = serde_json::to_value(root).unwrap_or_default();
-        for (key, text) in keys::strings(&json, &|_, _| true) {
-            all.push(Entry { variable: variable.clone(), key, text: text.to_owned() });
-        }
+        all.push(Variable { name, root });
     }
     all
 }

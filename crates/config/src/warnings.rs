@@ -4,15 +4,12 @@ use std::path::Path;
 
 use piko_units::{ConfigSpec, Secret};
 use serde_json::Value as Json;
-use serde_yaml::Mapping;
 
 use crate::blank::Contents;
 use crate::changes::FileKeys;
 use crate::compat::removed;
 use crate::document::{self, Document};
-use crate::empty::{
-    AUTH_KEYS, keyless_tenant_warning, open_tenant_warning, sections_of_open_tenants, token_key_owner,
-};
+use crate::empty::{AUTH_KEYS, open_tenant_warning, sections_of_open_tenants, token_key_owner};
 use crate::error::ConfigError;
 use crate::file::File;
 use crate::flags::Flags;
@@ -37,8 +34,8 @@ pub fn warnings<T: ConfigSpec>(flags: &Flags<T>, config: &T, known: &[String]) -
     all
 }
 
-/// Like [`load_with_keys`](crate::load_with_keys), but also returns the warnings about the files, flags and variables, for a caller that
-/// reports [`ConfigSpec::warnings`] itself. `known` lists the variables of all commands.
+/// Like [`load_with_keys`](crate::load_with_keys), but also returns the warnings about the files, flags and
+/// variables, for a caller that reports [`ConfigSpec::warnings`] itself. `known` lists the variables of all commands.
 pub fn load_with_warnings<T: ConfigSpec>(
     flags: &Flags<T>,
     known: &[String],
@@ -159,18 +156,8 @@ fn of_files(json: &Json, positions: Option<&Positions>) -> Vec<String> {
 
 /// Warns about each tenant whose `auth` section in the file leaves it open, as an unset value in a template does.
 fn open_tenants(json: &Json, positions: &Positions) -> Vec<String> {
-    let describe = |section: String| {
-        let is_present = |key: &String| positions.find(key).is_some_and(|resolved| resolved.is_present);
-        if let Some(key) = AUTH_KEYS.map(|name| keys::below(&section, name)).into_iter().find(is_present) {
-            return Some(open_tenant_warning(&key, &positions.show(&key)?));
-        }
-        // `auth: {}` is deliberate.
-        let written = positions.find(&section)?.value()?;
-        if written.as_mapping().is_some_and(Mapping::is_empty) {
-            return None;
-        }
-        Some(keyless_tenant_warning(&section, &positions.show(&section)?))
-    };
+    let written = |key: &str| positions.find(key)?.value();
+    let describe = |section: String| open_tenant_warning(&section, written, |key| positions.show(key));
     sections_of_open_tenants(json).into_iter().filter_map(describe).take(references::MAX_REPORTED).collect()
 }
 

@@ -53,6 +53,15 @@ fn an_empty_key_of_a_tenant_is_reported_if_no_other_applies() {
 }
 
 #[test]
+fn a_tenant_without_a_key_is_reported_unless_that_is_deliberate() {
+    let message = "proxy.tenants.a.auth: has no key (PIKO_PROXY_TENANTS)";
+    for (auth, warns) in [("{jwks: {cache_ttl: 7m}}", true), ("{}", false)] {
+        let tenants = format!("{{a: {{domains: [a.test], auth: {auth}}}}}");
+        assert_eq!(startup_log(&[("PIKO_PROXY_TENANTS", &tenants)]).contains(message), warns, "{auth}");
+    }
+}
+
+#[test]
 fn a_list_in_brackets_is_refused() {
     let variable = "PIKO_PROXY_ACCESS_LOG_REQUEST_HEADERS_BLOCK_LIST";
     for list in [r#"["x-secret","x-key"]"#, "[x-secret, x-key]", "[x-secret]"] {
