@@ -122,8 +122,9 @@ impl Guards {
         }
         match self.clients.opened_tenants(&before.clients).find(|id| tenants.contains(id)) {
             Some(id) => Err(StartError::Setting(format!(
-                "proxy.tenants.{id}.auth no longer has a key, so the tenant's clients would need no token. To delete the \
-                 tenant, remove all of its entries, also from upstream.tenants and the dynamic document; to open it, restart the node"
+                "proxy.tenants.{id}.auth no longer has a key, so the tenant's clients would need no token. To delete \
+                 the tenant, remove all of its entries, also from upstream.tenants and the dynamic document; to open \
+                 it, restart the node"
             ))),
             None => Ok(()),
         }
