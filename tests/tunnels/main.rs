@@ -26,7 +26,7 @@ use scenario::{Scenario, Signal};
 
 const SEEDS: u64 = 200;
 /// Later seeds that have found a fault.
-const REGRESSIONS: &[u64] = &[1042, 1602, 2591, 2838, 3424, 5052, 6696, 8701];
+const REGRESSIONS: &[u64] = &[410, 995, 1042, 1602, 2591, 2838, 3424, 5052, 6696, 8701];
 /// By how many seconds keeping sessions may delay new work.
 const MAX_DELAY: f64 = 5.0;
 /// The seconds in which a node closes a silent connection that has requests. Behind a connection limit, a session may

@@ -41,16 +41,7 @@ impl App {
     /// Serves a connection to the proxy port.
     pub(super) async fn serve(&self, accepted: AcceptedConnection) {
         let Some((mut accepted, mut limits)) = self.prepare(accepted).await else { return };
-        // With `agent_host`, the connection may be an agent's, which must not wait.
-        if self.worker.load().snapshot.config.proxy.agent_host.is_empty() {
-            self.hold(&accepted).await;
-        }
-
-        let has_other_names = {
-            let snapshot = &self.worker.load().snapshot;
-            !snapshot.config.proxy.agent_host.is_empty() || snapshot.reservations.load().has_tls_hosts()
-        };
-        if has_other_names {
+        if self.may_have_other_names() {
             let Some(http) = Box::pin(self.dispatch_by_name(accepted, &mut limits)).await else { return };
             accepted = http;
         }
@@ -100,8 +91,17 @@ impl App {
         raw::serve(conn, endpoint, Entrance::Port(port), &self.worker, &self.stopping).await;
     }
 
-    /// Holds a client while the node's agents reconnect after its start. That time does not count against the client's
-    /// timeouts.
+    /// Whether a TLS server name may lead to something other than HTTP. Just after the start, an agent that has yet to
+    /// reconnect may claim any name.
+    fn may_have_other_names(&self) -> bool {
+        let snapshot = &self.worker.load().snapshot;
+        self.worker.startup().is_holding()
+            || !snapshot.config.proxy.agent_host.is_empty()
+            || snapshot.reservations.load().has_tls_hosts()
+    }
+
+    /// Holds a connection while the node's agents reconnect after its start. That time does not count against the
+    /// client's timeouts.
     async fn hold(&self, accepted: &AcceptedConnection) {
         if self.worker.startup().hold().await {
             // Setting the state again restarts its clock.
@@ -148,9 +148,10 @@ impl App {
             self.agents.adopt(accepted, self.raw_tls.clone());
             return None;
         }
-        self.hold(&accepted).await;
 
+        // Without a server name, the request is held instead, so that the node notices if its client leaves.
         let Some(hello) = hello else { return Some(accepted) };
+        self.hold(&accepted).await;
         let name = hello.server_name.as_str();
         let claim = {
             let reservations = self.worker.load().snapshot.reservations.load();

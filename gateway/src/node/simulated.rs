@@ -205,9 +205,7 @@ impl SimulatedNode {
         let (client, session) = crate::downstream::simulated::open(request);
         let proxy = self.proxy.load().proxy.clone();
         let (_, shutdown) = tokio::sync::watch::channel(false);
-        let router = self.routing.router.clone();
         let mut lifecycle = Box::pin(async move {
-            router.startup.hold().await;
             proxy.process_new_http(session, &shutdown).await;
         });
         self.background.spawn_until_stopped(self.proxy_port.tasks().track_future(poll_fn(move |cx| {

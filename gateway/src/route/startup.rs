@@ -27,16 +27,23 @@ impl StartupGrace {
         self.started_at.get_or_init(Instant::now);
     }
 
+    /// Returns whether a new client would have to wait.
+    pub(crate) fn is_holding(&self) -> bool {
+        self.end_of_hold().is_some()
+    }
+
     /// Holds a new client, before its host or port is looked up. Returns whether it had to wait.
     pub(crate) async fn hold(&self) -> bool {
-        let Some(started_at) = self.started_at.get() else { return false };
-        let end = *started_at + self.grace.min(MAX_HOLD);
-        if Instant::now() >= end {
-            return false;
-        }
+        let Some(end) = self.end_of_hold() else { return false };
         // The box keeps the timer out of the future of every connection.
         Box::pin(sleep_until(end)).await;
         true
+    }
+
+    /// Returns when the hold ends, or `None` if it is not in progress.
+    fn end_of_hold(&self) -> Option<Instant> {
+        let end = *self.started_at.get()? + self.grace.min(MAX_HOLD);
+        if Instant::now() < end { Some(end) } else { None }
     }
 
     /// Returns whether any endpoint may still get its first upstream.

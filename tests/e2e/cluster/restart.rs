@@ -30,7 +30,7 @@ struct Deployment {
     node: Node,
     agent: Program,
     stops_node: bool,
-    _service: Service,
+    service: Service,
 }
 
 impl Deployment {
@@ -47,7 +47,7 @@ impl Deployment {
         let args = ["agent", "start", "--config.path", file.path().to_str().unwrap(), &url, GRACE];
         let agent = Program::start(piko(), &args.map(str::to_owned));
         node.upstreams(2).await;
-        Deployment { node, agent, stops_node, _service: service }
+        Deployment { node, agent, stops_node, service }
     }
 
     fn stopping(&mut self) -> &mut Program {
@@ -280,4 +280,34 @@ async fn second_restart_waits_for_the_clients_that_the_node_holds() {
         started.elapsed() >= Duration::from_secs(3),
         "agents could no longer connect for the held clients"
     );
+}
+
+/// A busy machine may send the requests only after the hold, so the restart is repeated until it has not.
+#[tokio::test]
+async fn held_request_is_canceled_if_its_client_leaves_but_not_if_it_half_closes() {
+    let mut deployment = Deployment::start(true).await;
+    let post = |path: &str| {
+        format!(
+            "POST {path} HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\nContent-Length: 0\r\n\r\n"
+        )
+    };
+    for _ in 0..10 {
+        restart(&mut deployment.node).await;
+        let served_before = deployment.service.served();
+        let mut leaves = TcpStream::connect(deployment.node.proxy).await.unwrap();
+        leaves.write_all(post("/left").as_bytes()).await.unwrap();
+        drop(leaves);
+        let mut stays = TcpStream::connect(deployment.node.proxy).await.unwrap();
+        stays.write_all(post("/stayed").as_bytes()).await.unwrap();
+        stays.shutdown().await.unwrap();
+
+        let mut status = [0; 12];
+        within("the response", stays.read_exact(&mut status)).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 200");
+        deployment.node.program.line_with("/left").await;
+        if deployment.service.served() == served_before + 1 {
+            return;
+        }
+    }
+    panic!("the service got the request of the client that had left, after every restart");
 }
