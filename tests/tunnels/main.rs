@@ -27,6 +27,8 @@ use scenario::{Scenario, Signal};
 const SEEDS: u64 = 200;
 /// Later seeds that have found a fault.
 const REGRESSIONS: &[u64] = &[410, 995, 1042, 1602, 2591, 2838, 3424, 5052, 6696, 8701];
+/// Later seeds that have broken rule 6.
+const RESTART_REGRESSIONS: &[u64] = &[496];
 /// By how many seconds keeping sessions may delay new work.
 const MAX_DELAY: f64 = 5.0;
 /// The seconds in which a node closes a silent connection that has requests. Behind a connection limit, a session may
@@ -160,7 +162,8 @@ fn every_seed_obeys_the_rules() {
 #[test]
 fn a_graceful_stop_recovers_no_later_than_a_crash() {
     let runner = Runner::new();
-    check_all(seeds().step_by(SEEDS_PER_RESTART), |seed| check_restart(&runner, seed));
+    let seeds = seeds().step_by(SEEDS_PER_RESTART).chain(RESTART_REGRESSIONS.iter().copied());
+    check_all(seeds, |seed| check_restart(&runner, seed));
 }
 
 #[test]

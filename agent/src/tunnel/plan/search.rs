@@ -10,8 +10,9 @@ pub(crate) const RECONNECT_BACKOFF: Backoff =
     Backoff::new(Duration::from_millis(100), Duration::from_secs(15));
 /// The number of consecutive attempts that reach no new node before the agent settles for the tunnels that it has.
 pub(crate) const MAX_ATTEMPTS: u32 = 5;
-/// For this long after a node's announced stop, its successor is expected at any moment.
-pub(super) const RESTART_PERIOD: Duration = Duration::from_secs(10);
+/// For this long after a node's announced stop, its successor is expected at any moment. The period outlasts the
+/// frequent attempts to resume a session after a crash (`dial/retries.rs`), which would otherwise find the node sooner.
+pub(super) const RESTART_PERIOD: Duration = Duration::from_secs(15);
 /// How long the only node's tunnel has to be resumed before a replacement is dialed too.
 pub(crate) const RESUME_HEAD_START: Duration = Duration::from_secs(1);
 
