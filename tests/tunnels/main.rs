@@ -26,7 +26,7 @@ use scenario::{Scenario, Signal};
 
 const SEEDS: u64 = 200;
 /// Later seeds that have found a fault.
-const REGRESSIONS: &[u64] = &[410, 995, 1042, 1602, 2591, 2838, 3424, 5052, 6696, 8701];
+const REGRESSIONS: &[u64] = &[410, 995, 1042, 1602, 2224, 2591, 2838, 3424, 5052, 6696, 8701];
 /// Later seeds that have broken rule 6.
 const RESTART_REGRESSIONS: &[u64] = &[496];
 /// By how many seconds keeping sessions may delay new work.

@@ -90,7 +90,7 @@ impl Resumer {
         }
     }
 
-    /// Pings while streams are open, and until the node has their last bytes. Never returns.
+    /// Pings while streams depend on the session. Never returns.
     async fn ping(&self, interval: Duration) {
         let mut changes = self.cluster.path_changes.subscribe();
         let mut bytes_read = 0;
@@ -98,7 +98,7 @@ impl Resumer {
         loop {
             tokio::select! {
                 () = sleep(if read_at.elapsed() < INTERACTIVE { interval / 2 } else { interval }) => {
-                    if self.session.delivery.is_pending() {
+                    if self.has_dependent_streams() {
                         self.session.line.send(Event::Ping);
                     }
                     if let Some(bytes) = (self.session.bytes_read)().filter(|bytes| *bytes != bytes_read) {
@@ -210,9 +210,15 @@ impl Resumer {
 
     /// Whether the peer has closed a connection on which no stream depends. A node keeps such a tunnel only briefly.
     fn was_closed_while_idle(&self) -> bool {
+        self.handle.was_closed() && !self.has_dependent_streams()
+    }
+
+    /// Whether streams are open, or the node lacks their last bytes. The streams of a tunnel's lanes count too, since
+    /// a lane gets no new work without its tunnel.
+    fn has_dependent_streams(&self) -> bool {
         let depends =
-            |session: &Session| session.delivery.is_pending() && session.is_part_of(&self.session.line);
-        self.handle.was_closed() && !self.cluster.connections.any(depends)
+            |session: &Session| session.is_part_of(&self.session.line) && session.delivery.is_pending();
+        self.cluster.connections.any(depends)
     }
 
     /// Completes when an attempt is overdue and no other may start beside it: once at `deadline`, and after each change
