@@ -35,6 +35,7 @@ mod positions;
 mod print;
 mod references;
 mod similar;
+mod stray_secrets;
 mod structured;
 mod terminal;
 pub mod text;

@@ -17,6 +17,7 @@ use crate::inline_secrets::reject_paths_as_secrets;
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
+use crate::stray_secrets::without_secret;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
 use crate::{messages, misspelled, structured};
@@ -254,8 +255,7 @@ fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<
     keys::put(&mut alone, &key.path, value.clone());
     if let Err(e) = deserialize::from_value::<T>(&alone, None) {
         if messages::is_unknown_key(&e) {
-            let message =
-                messages::without_fragment(messages::explain::<T>(&e), &messages::key_of(&e), setting.text());
+            let message = without_secret(messages::explain::<T>(&e), &messages::key_of(&e), setting.text());
             return Err(ConfigError::Value { origin: setting.origin.clone(), message });
         }
         return Err(with_origin(messages::invalid::<T>(&e)));

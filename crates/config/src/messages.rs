@@ -3,58 +3,15 @@
 use piko_units::{ConfigSpec, Invalid};
 use serde_json::Value as Json;
 
-use crate::inline_secrets::{holds_secret, no_file_hint};
+use crate::inline_secrets::no_file_hint;
 use crate::keys::{self, Shape, below, scalar};
 use crate::similar::is_misspelling;
 use crate::typed::deserialize::TypeError;
 
 /// The keys of a policy's `access`. A listener has `allow_ips` without that section, so users write it beside it.
 const ACCESS_KEYS: [&str; 4] = ["allow_ips", "deny_ips", "any_of", "allow_destinations"];
-/// The words before the known name that is closest to an unknown one.
-const SUGGESTION: &str = "did you mean";
-
-/// Replaces the message about an unknown key that may be part of a secret in `text`. In `{secret: a,b}`, the key `b` is
-/// the rest of the secret, and in `{secret:a}` the key holds all of it.
-pub(crate) fn without_fragment(message: String, key: &str, text: &str) -> String {
-    const QUOTE_HINT: &str = "inside {…}, a value with a comma needs quotes";
-    // A name that is close to a known key is a typo, and no secret.
-    let is_typo = message.contains(SUGGESTION);
-    for (section, name) in keys::splits(key) {
-        let Some(name) = name else { break };
-        for (at, _) in text.match_indices(name) {
-            let before = &text[..at];
-            let after = &text[at + name.len()..];
-            if before.trim_end().ends_with(',') && after.trim_start().starts_with([',', '}']) {
-                return format!("{section}: has a key without a value; {QUOTE_HINT}");
-            }
-            if !is_typo && may_continue_value(before) {
-                return format!("{section}: has an unknown key after a comma; {QUOTE_HINT}");
-            }
-        }
-        // The next section would include the text after the colon.
-        if name.split('.').next().is_some_and(|first| first.contains(':')) {
-            break;
-        }
-    }
-    match key.split_once(':') {
-        Some((key, _)) => format!("{key}: needs a space after its colon"),
-        None => message,
-    }
-}
-
-/// Whether the key that follows `before` may be the rest of a value without quotes. It may if no space follows that
-/// value's comma, or if the value is a secret.
-fn may_continue_value(before: &str) -> bool {
-    let without_indicator = before.trim_end_matches(['"', '\'', '?']);
-    let Some(entries) = without_indicator.trim_end().strip_suffix(',') else { return false };
-    let last_entry = entries.rsplit(['{', ',']).next().unwrap_or_default();
-    let Some((name, value)) = last_entry.split_once(": ") else { return false };
-    let value = value.trim();
-    if value.starts_with(['"', '\'']) || value.ends_with([']', '}']) {
-        return false;
-    }
-    before.ends_with(',') || holds_secret(name.trim())
-}
+/// The start of the hint for an unknown name that resembles no known one.
+pub(crate) const NO_SUGGESTION: &str = "expected one of";
 
 /// Strips the position that serde_yaml appends, since it is printed before the message instead.
 pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
@@ -132,7 +89,7 @@ fn nearest(unknown: &str, listed: &str) -> String {
     if let Some(for_file) =
         stem.map(|stem| format!("{stem}_file")).filter(|name| known.contains(&name.as_str()))
     {
-        return format!("{SUGGESTION} `{for_file}`?");
+        return format!("did you mean `{for_file}`?");
     }
     if ACCESS_KEYS.contains(&unknown) && known.contains(&"access") {
         return format!("put it under `access`, as in `access: {{{unknown}: […]}}`");
@@ -143,8 +100,8 @@ fn nearest(unknown: &str, listed: &str) -> String {
         return hint;
     }
     match known.iter().filter(|known| is_misspelling(unknown, known)).max_by(by_likeness) {
-        Some(known) => format!("{SUGGESTION} `{known}`?"),
-        None => format!("expected one of: {}", known.join(", ")),
+        Some(known) => format!("did you mean `{known}`?"),
+        None => format!("{NO_SUGGESTION}: {}", known.join(", ")),
     }
 }
 
@@ -247,20 +204,6 @@ mod tests {
     impl ConfigSpec for Root {
         fn validate(&self) -> Result<(), Invalid> {
             Ok(())
-        }
-    }
-
-    #[test]
-    fn a_key_that_is_no_part_of_a_value_is_named() {
-        for (text, hint) in [
-            ("{issuer: a, zzz: b}", "expected one of"),
-            ("{secret: 'a', zzz: b}", "expected one of"),
-            ("{jwks: {token: a}, zzz: b}", "expected one of"),
-            (r#"{"leeway": 1,"zzz": 2}"#, "expected one of"),
-            ("{secret: a, zzz: b}", "did you mean `zz`?"),
-        ] {
-            let message = format!("auth.zzz: unknown key; {hint}");
-            assert_eq!(without_fragment(message.clone(), "auth.zzz", text), message, "{text}");
         }
     }
 

@@ -11,7 +11,7 @@ use crate::compat::aliases::Alias;
 use crate::error::ConfigError;
 use crate::keys;
 use crate::line_index::{LineIndex, Position};
-use crate::messages::without_fragment;
+use crate::stray_secrets::without_secret;
 
 /// The positions of the keys in all files of a configuration.
 #[derive(Default)]
@@ -101,7 +101,7 @@ impl Positions {
     pub(crate) fn unknown_key_error(&self, key: &str, message: &str) -> ConfigError {
         let mut error = self.error(key, message);
         if let (ConfigError::File { message, .. }, Some(resolved)) = (&mut error, self.find(key)) {
-            *message = without_fragment(std::mem::take(message), &resolved.key, &resolved.source.text);
+            *message = without_secret(std::mem::take(message), &resolved.key, &resolved.source.text);
         }
         error
     }

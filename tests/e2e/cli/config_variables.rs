@@ -87,6 +87,13 @@ fn a_secret_that_is_read_as_a_key_is_not_shown() {
         ("{hmac_secret_key: pass,'hunter2'}", "a value with a comma needs quotes"),
         ("{hmac_secret_key: pass,?hunter2}", "a value with a comma needs quotes"),
         ("{jwks: {endpoint: https://user:pass,hunter2: tail}}", "a value with a comma needs quotes"),
+        ("{'hmac_secret_key': pass,hunter2: tail}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key=hunter2}", "hmac_secret_key: needs a colon and a space"),
+        ("{issuer: a, hmac_secret_key=hunter2.hunter2}", "has a key without a value"),
+        ("{hmac_secret_key hunter2}", "hmac_secret_key: needs a colon and a space"),
+        ("{hmac_secrt_key hunter2}", "has a key without a value"),
+        ("{hunter2}", "has a key without a value"),
+        ("{hunter2.hunter2==}", "has a key without a value"),
         ("{hmac_secret_key:hunter2.x,x}", "hmac_secret_key: needs a space after its colon"),
         ("{hmac_secret_key:hunter2.hunter2}", "hmac_secret_key: needs a space after its colon"),
     ] {

@@ -16,6 +16,7 @@ use crate::foreign::Tool;
 use crate::input::limits::Budget;
 use crate::input::yaml;
 use crate::line_index::{LineIndex, Position};
+use crate::stray_secrets::without_secret;
 use crate::typed::{deserialize, scalars};
 use crate::{keys, messages, text};
 
@@ -106,7 +107,7 @@ impl File {
         let key = messages::key_of(&e);
         let mut message = messages::explain::<T>(&e);
         if messages::is_unknown_key(&e) {
-            message = messages::without_fragment(message, &key, &self.text);
+            message = without_secret(message, &key, &self.text);
         }
         Some(ConfigError::File {
             path: self.path.clone(),
