@@ -10,12 +10,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use futures_util::FutureExt as _;
 use piko_net::{Conn, Io};
 use piko_plugin_host::TlsInfo;
 use pingora_core::protocols::l4::socket::SocketAddr;
 use pingora_core::protocols::tls::SslDigest;
 use pingora_core::protocols::{Digest, SocketDigest};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, Interest, ReadBuf, Ready};
 use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
@@ -84,6 +85,12 @@ pub(crate) enum Alpn {
     Http1,
     /// The connection has no TLS, so only its first bytes tell the version.
     NoTls,
+}
+
+/// Returns whether the client's FIN has arrived, even if EOF has not been read.
+pub(crate) fn has_ended(conn: &Conn) -> bool {
+    let ready = conn.io().tcp().ready(Interest::READABLE).now_or_never();
+    ready.and_then(Result::ok).is_some_and(Ready::is_read_closed)
 }
 
 /// Returns the outcome of a connection's protocol negotiation.

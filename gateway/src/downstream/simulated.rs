@@ -1,7 +1,7 @@
 //! The exchange of a client that has channels in place of a connection.
 
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use h2::Reason;
@@ -15,7 +15,7 @@ use pingora_http::ResponseHeader;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::conn::ConnInfo;
-use super::exchange::{BodyChunk, ClientExchange, ExchangeStats};
+use super::exchange::{self, BodyChunk, ClientExchange, ExchangeStats};
 use super::session;
 
 /// The client's end of one request.
@@ -68,6 +68,12 @@ pub(crate) fn open(request: Request<Bytes>) -> (Client, ServerSession) {
 
     let session = session::new(head.into(), None, Arc::new(exchange), &conn);
     (Client { send, receive }, session)
+}
+
+/// Returns whether the client of a request that has yet to start has dropped its end.
+pub(crate) fn has_client_left(session: &ServerSession) -> bool {
+    let Some(exchange) = exchange::of(session.req_header()) else { return false };
+    exchange.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
 impl Exchange {

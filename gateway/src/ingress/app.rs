@@ -41,7 +41,17 @@ impl App {
     /// Serves a connection to the proxy port.
     pub(super) async fn serve(&self, accepted: AcceptedConnection) {
         let Some((mut accepted, mut limits)) = self.prepare(accepted).await else { return };
-        if self.may_have_other_names() {
+        let arrival = self.worker.startup().arrival();
+        // With `agent_host`, the connection may be an agent's, which must not wait.
+        if self.worker.load().snapshot.config.proxy.agent_host.is_empty() {
+            self.hold(&accepted).await;
+        }
+
+        let has_other_names = {
+            let snapshot = &self.worker.load().snapshot;
+            !snapshot.config.proxy.agent_host.is_empty() || snapshot.reservations.load().has_tls_hosts()
+        };
+        if has_other_names {
             let Some(http) = Box::pin(self.dispatch_by_name(accepted, &mut limits)).await else { return };
             accepted = http;
         }
@@ -62,6 +72,7 @@ impl App {
             let tasks = self.port.tasks().clone();
             Box::pin(h2::serve(
                 conn,
+                arrival,
                 tasks,
                 &self.worker,
                 &self.stopping,
@@ -69,7 +80,14 @@ impl App {
                 &self.close_kept_alive,
             ))
         } else {
-            Box::pin(h1::serve(conn, &self.worker, &self.stopping, &self.close_idle, &self.close_kept_alive))
+            Box::pin(h1::serve(
+                conn,
+                arrival,
+                &self.worker,
+                &self.stopping,
+                &self.close_idle,
+                &self.close_kept_alive,
+            ))
         };
         self.while_trusted(client, serving).await;
     }
@@ -91,17 +109,8 @@ impl App {
         raw::serve(conn, endpoint, Entrance::Port(port), &self.worker, &self.stopping).await;
     }
 
-    /// Whether a TLS server name may lead to something other than HTTP. Just after the start, an agent that has yet to
-    /// reconnect may claim any name.
-    fn may_have_other_names(&self) -> bool {
-        let snapshot = &self.worker.load().snapshot;
-        self.worker.startup().is_holding()
-            || !snapshot.config.proxy.agent_host.is_empty()
-            || snapshot.reservations.load().has_tls_hosts()
-    }
-
-    /// Holds a connection while the node's agents reconnect after its start. That time does not count against the
-    /// client's timeouts.
+    /// Holds a client while the node's agents reconnect after its start. That time does not count against the client's
+    /// timeouts.
     async fn hold(&self, accepted: &AcceptedConnection) {
         if self.worker.startup().hold().await {
             // Setting the state again restarts its clock.
@@ -148,10 +157,9 @@ impl App {
             self.agents.adopt(accepted, self.raw_tls.clone());
             return None;
         }
-
-        // Without a server name, the request is held instead, so that the node notices if its client leaves.
-        let Some(hello) = hello else { return Some(accepted) };
         self.hold(&accepted).await;
+
+        let Some(hello) = hello else { return Some(accepted) };
         let name = hello.server_name.as_str();
         let claim = {
             let reservations = self.worker.load().snapshot.reservations.load();

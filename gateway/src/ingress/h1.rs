@@ -10,17 +10,20 @@ use pingora_core::apps::HttpServerApp as _;
 use pingora_core::server::ShutdownWatch;
 use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
+use tracing::debug;
 
 use crate::downstream::h1::exchange::Http1;
 use crate::downstream::head::{connection, parse};
 use crate::downstream::{conn, session};
 use crate::proxy::worker::WorkerProxy;
+use crate::route::Arrival;
 
 /// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses
 /// the current snapshot. `close_idle` closes the connection before its first request, and `close_kept_alive` between
 /// requests.
 pub(crate) async fn serve(
     conn: Conn,
+    arrival: Arrival,
     worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
     close_idle: &CancellationToken,
@@ -66,6 +69,9 @@ pub(crate) async fn serve(
             Err(refused) => (refused.head, Err(refused.failure)),
         };
         next.begin(&head, framing.ok());
+        if arrival == Arrival::Held && is_first_request && Box::pin(next.has_client_left()).await {
+            return debug!("client left while the node held it");
+        }
         let session = session::new(head, framing.err(), exchange.clone(), &info);
         let proxy = worker.load().proxy.clone();
         proxy.process_new_http(session, shutdown).await;

@@ -7,12 +7,13 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use h2::Reason;
+use h2::server::SendResponse;
 use piko_net::Conn;
 use piko_net::socket::limit_unsent;
 use piko_tunnel::io::write_buffer::BufferedIo;
@@ -35,6 +36,7 @@ use crate::downstream::h2::unread::UnreadBodies;
 use crate::downstream::head::parse;
 use crate::downstream::session;
 use crate::proxy::worker::WorkerProxy;
+use crate::route::Arrival;
 use crate::runtime::phase::Phase;
 
 /// The maximum number of concurrent streams per connection (RFC 9113, section 6.5.2). Browsers use about 100.
@@ -68,12 +70,17 @@ const RELEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// `piko_net::http2`. After `close_kept_alive`, an unused connection is closed even if its client ignores the GOAWAY.
 pub(crate) async fn serve(
     mut conn: Conn,
+    arrival: Arrival,
     tasks: TaskTracker,
     worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
     phase: watch::Receiver<Phase>,
     close_kept_alive: &CancellationToken,
 ) {
+    // An HTTP/2 client never half-closes its connection.
+    if arrival == Arrival::Held && conn::has_ended(&conn) {
+        return debug!("client left while the node held it");
+    }
     limit_unsent(conn.io().tcp());
     let info = Arc::new(conn::ConnInfo::of(&conn));
     conn.watch_http2();
@@ -126,6 +133,9 @@ pub(crate) async fn serve(
             }
             None => break,
         };
+        if arrival == Arrival::Held && is_reset(&mut respond) {
+            continue;
+        }
         if requests.len() >= 2 * MAX_STREAMS as usize {
             // Tasks of reset streams are still winding down. Refuse new streams until they have.
             respond.send_reset(Reason::REFUSED_STREAM);
@@ -164,6 +174,11 @@ pub(crate) async fn serve(
     drop(io);
     drop(unused);
     let _ = timeout(REQUEST_GRACE, async { while requests.join_next().await.is_some() {} }).await;
+}
+
+/// Returns whether the client has already canceled the stream.
+fn is_reset(respond: &mut SendResponse<Bytes>) -> bool {
+    respond.poll_reset(&mut Context::from_waker(Waker::noop())).is_ready()
 }
 
 fn server_builder() -> h2::server::Builder {

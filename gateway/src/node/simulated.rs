@@ -205,7 +205,13 @@ impl SimulatedNode {
         let (client, session) = crate::downstream::simulated::open(request);
         let proxy = self.proxy.load().proxy.clone();
         let (_, shutdown) = tokio::sync::watch::channel(false);
+        let router = self.routing.router.clone();
         let mut lifecycle = Box::pin(async move {
+            // As on the proxy port, a request is dropped if its client has left during the hold.
+            let was_held = router.startup.hold().await;
+            if was_held && crate::downstream::simulated::has_client_left(&session) {
+                return;
+            }
             proxy.process_new_http(session, &shutdown).await;
         });
         self.background.spawn_until_stopped(self.proxy_port.tasks().track_future(poll_fn(move |cx| {

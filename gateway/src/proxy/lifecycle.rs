@@ -45,13 +45,6 @@ use crate::downstream::head::forwarded::{self, ClientInfo};
 /// The size limit of the forwarding future, which is allocated for every request. Rare paths box their own futures.
 const MAX_FORWARD_FUTURE: usize = 7 << 10;
 
-/// Holds a request while the agents reconnect to a node that has just started, and cancels it if its client leaves.
-async fn wait_for_agents(gateway: &Gateway, session: &mut Session) -> Result<()> {
-    let client = Client::of(&session.downstream_session)?;
-    client.unless_disconnected(pin!(gateway.router.startup.hold())).await.map_err(Failure::into_error)?;
-    Ok(())
-}
-
 /// Decides whether a request is served, and by which endpoint. A retry or a fallback comes here again, from its
 /// checkpoint. The policy steps are listed, in order, in crates/policy/src/steps/mod.rs.
 async fn admit(request: &mut Admission<'_>) -> Result<Admitted, Stop> {
@@ -157,9 +150,6 @@ impl ProxyHttp for Gateway {
         head::strip_connection_options(session.req_header_mut())?;
         request_id::assign(self.config().request_id, session.req_header_mut())?;
         trace::start(&self.traces, session, ctx)?;
-        if self.router.startup.is_holding() {
-            boxed(|| wait_for_agents(self, session)).await?;
-        }
         head::parse_head(self, session, ctx).map_err(Failure::into_error)
     }
 

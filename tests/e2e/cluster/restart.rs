@@ -282,32 +282,71 @@ async fn second_restart_waits_for_the_clients_that_the_node_holds() {
     );
 }
 
+fn post(connection: &str) -> Vec<u8> {
+    let headers = format!("Host: x\r\nx-piko-endpoint: my-endpoint\r\nConnection: {connection}");
+    format!("POST /slow/0 HTTP/1.1\r\n{headers}\r\nContent-Length: 0\r\n\r\n").into_bytes()
+}
+
+/// The preface, empty SETTINGS, and a HEADERS frame of `POST http://x/` for the endpoint.
+fn http2_post() -> Vec<u8> {
+    let headers = b"\x83\x86\x84\x01\x01x\0\x0fx-piko-endpoint\x0bmy-endpoint";
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    [&preface[..], &[0, 0, headers.len() as u8, 1, 5, 0, 0, 0, 1], &headers[..]].concat()
+}
+
+async fn send_raw(node: &Node, request: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(node.proxy).await.unwrap();
+    stream.write_all(request).await.unwrap();
+    stream
+}
+
 /// A busy machine may send the requests only after the hold, so the restart is repeated until it has not.
 #[tokio::test]
-async fn held_request_is_canceled_if_its_client_leaves_but_not_if_it_half_closes() {
+async fn held_request_is_dropped_if_its_client_leaves_but_not_if_it_half_closes() {
+    const CANCEL_FIRST_STREAM: &[u8] = b"\0\0\x04\x03\0\0\0\0\x01\0\0\0\x08";
     let mut deployment = Deployment::start(true).await;
-    let post = |path: &str| {
-        format!(
-            "POST {path} HTTP/1.1\r\nHost: x\r\nx-piko-endpoint: my-endpoint\r\nContent-Length: 0\r\n\r\n"
-        )
-    };
     for _ in 0..10 {
         restart(&mut deployment.node).await;
+        let node = &deployment.node;
         let served_before = deployment.service.served();
-        let mut leaves = TcpStream::connect(deployment.node.proxy).await.unwrap();
-        leaves.write_all(post("/left").as_bytes()).await.unwrap();
-        drop(leaves);
-        let mut stays = TcpStream::connect(deployment.node.proxy).await.unwrap();
-        stays.write_all(post("/stayed").as_bytes()).await.unwrap();
-        stays.shutdown().await.unwrap();
+        for request in [post("keep-alive"), post("close"), http2_post()] {
+            drop(send_raw(node, &request).await);
+        }
+        let _canceled = send_raw(node, &[&http2_post(), CANCEL_FIRST_STREAM].concat()).await;
+        let mut half_closed = send_raw(node, &post("close")).await;
+        half_closed.shutdown().await.unwrap();
 
-        let mut status = [0; 12];
-        within("the response", stays.read_exact(&mut status)).await.unwrap();
-        assert_eq!(&status, b"HTTP/1.1 200");
-        deployment.node.program.line_with("/left").await;
+        let mut response = String::new();
+        within("the response", half_closed.read_to_string(&mut response)).await.unwrap();
+        assert!(response.starts_with("HTTP/1.1 200 "), "{response}");
         if deployment.service.served() == served_before + 1 {
             return;
         }
     }
-    panic!("the service got the request of the client that had left, after every restart");
+    panic!("the service got the request of a client that had left, after every restart");
+}
+
+/// A busy machine may reload only after the hold, so the start is repeated until it has not.
+#[tokio::test]
+async fn held_request_follows_a_reload_during_the_hold() {
+    for _ in 0..10 {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), "{}").unwrap();
+        let args = ["--proxy.endpoint-grace=3s", "--config.path", file.path().to_str().unwrap()];
+        let node = Node::start(piko(), &[], &args);
+        node.ready().await;
+        let mut held = send_raw(&node, &post("close")).await;
+        // A node that read its held clients would have read this one by now.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        let config = serde_json::json!({"proxy": {"auth": {"hmac_secret_key": "k".repeat(32)}}});
+        std::fs::write(file.path(), config.to_string()).unwrap();
+        node.program.signal("HUP");
+
+        let mut response = String::new();
+        within("the response", held.read_to_string(&mut response)).await.unwrap();
+        if response.starts_with("HTTP/1.1 401 ") {
+            return;
+        }
+    }
+    panic!("the request needed no token, after every reload");
 }

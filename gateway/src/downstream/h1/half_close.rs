@@ -3,18 +3,17 @@
 //! `nc -N` and some scripts half-close and still expect the response. They are indistinguishable from a disconnected
 //! client until a write triggers a reset, so one that has probably left is probed with the first bytes of its response.
 
-use std::future::Future as _;
+use std::future::{Future as _, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use piko_net::Conn;
 use pingora_error::{Error, ErrorType};
-use tokio::io::{Interest, Ready};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::response::ResponseWriter;
+use crate::downstream::conn::has_ended;
 
 /// How often a half-closed connection is polled. No readiness event arrives after EOF has been read.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -27,6 +26,9 @@ const IDLE_TIMEOUT_KEEP_ALIVE: Duration = Duration::from_secs(1);
 const PROMPT_EOF: Duration = Duration::from_millis(100);
 /// The delay before the first probe after a prompt EOF, since some scripts expect the status line in a single read.
 const PROMPT_EOF_PROBE_DELAY: Duration = Duration::from_secs(2);
+/// The probes of [`is_closed`], which together leave time for a round trip. A client that stays is delayed this long.
+const IMMEDIATE_PROBES: usize = 3;
+const IMMEDIATE_PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state of the request whose client is watched.
 pub(super) struct Watched {
@@ -140,10 +142,18 @@ impl HalfClosedWatch {
     }
 }
 
-/// Returns whether the client's FIN has arrived, even if EOF has not been read.
-fn has_ended(conn: &Conn) -> bool {
-    let ready = conn.io().tcp().ready(Interest::READABLE).now_or_never();
-    ready.and_then(Result::ok).is_some_and(Ready::is_read_closed)
+/// Probes a client whose FIN has arrived, and returns whether it responds with a reset.
+pub(super) async fn is_closed(conn: &mut Conn, response: &mut ResponseWriter) -> bool {
+    for _ in 0..IMMEDIATE_PROBES {
+        if poll_fn(|cx| response.poll_probe(conn, cx)).await.is_err() {
+            return true;
+        }
+        sleep(IMMEDIATE_PROBE_INTERVAL).await;
+        if !matches!(conn.io().tcp().take_error(), Ok(None)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the error for a request whose client disconnected.
