@@ -17,7 +17,7 @@ use pingora_core::protocols::l4::socket::SocketAddr;
 use pingora_core::protocols::tls::SslDigest;
 use pingora_core::protocols::{Digest, SocketDigest};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, Interest, ReadBuf, Ready};
-use tokio::net::UdpSocket;
+use tokio::net::{TcpStream, UdpSocket};
 use tokio::runtime::Handle;
 use tokio_util::task::TaskTracker;
 
@@ -88,8 +88,8 @@ pub(crate) enum Alpn {
 }
 
 /// Returns whether the client's FIN has arrived, even if EOF has not been read.
-pub(crate) fn has_ended(conn: &Conn) -> bool {
-    let ready = conn.io().tcp().ready(Interest::READABLE).now_or_never();
+pub(crate) fn has_ended(stream: &TcpStream) -> bool {
+    let ready = stream.ready(Interest::READABLE).now_or_never();
     ready.and_then(Result::ok).is_some_and(Ready::is_read_closed)
 }
 

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::hold::{self, HoldOutcome};
 use super::{client_hello, h1, h2, raw};
 use crate::config::TlsMode;
 use crate::downstream::conn::{self, Alpn};
@@ -41,10 +42,10 @@ impl App {
     /// Serves a connection to the proxy port.
     pub(super) async fn serve(&self, accepted: AcceptedConnection) {
         let Some((mut accepted, mut limits)) = self.prepare(accepted).await else { return };
-        let arrival = self.worker.startup().arrival();
+        let mut hold = HoldOutcome::NotHeld;
         // With `agent_host`, the connection may be an agent's, which must not wait.
         if self.worker.load().snapshot.config.proxy.agent_host.is_empty() {
-            self.hold(&accepted).await;
+            hold = self.hold(&accepted).await;
         }
 
         let has_other_names = {
@@ -72,7 +73,7 @@ impl App {
             let tasks = self.port.tasks().clone();
             Box::pin(h2::serve(
                 conn,
-                arrival,
+                hold,
                 tasks,
                 &self.worker,
                 &self.stopping,
@@ -82,7 +83,7 @@ impl App {
         } else {
             Box::pin(h1::serve(
                 conn,
-                arrival,
+                hold,
                 &self.worker,
                 &self.stopping,
                 &self.close_idle,
@@ -111,12 +112,17 @@ impl App {
 
     /// Holds a client while the node's agents reconnect after its start. That time does not count against the client's
     /// timeouts.
-    async fn hold(&self, accepted: &AcceptedConnection) {
-        if self.worker.startup().hold().await {
-            // Setting the state again restarts its clock.
-            let (state, _) = accepted.permit.state();
-            accepted.permit.set(state);
+    async fn hold(&self, accepted: &AcceptedConnection) -> HoldOutcome {
+        let startup = self.worker.startup();
+        if !startup.is_holding() {
+            return HoldOutcome::NotHeld;
         }
+        // The box keeps the timers out of the future of every connection.
+        let outcome = Box::pin(hold::hold(&accepted.stream, startup)).await;
+        // Setting the state again restarts its clock.
+        let (state, _) = accepted.permit.state();
+        accepted.permit.set(state);
+        outcome
     }
 
     /// Reads the PROXY protocol header, if one is expected. Returns the connection with its limits, or `None` if it

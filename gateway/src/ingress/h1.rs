@@ -12,18 +12,18 @@ use tokio::task::yield_now;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::hold::HoldOutcome;
 use crate::downstream::h1::exchange::Http1;
 use crate::downstream::head::{connection, parse};
 use crate::downstream::{conn, session};
 use crate::proxy::worker::WorkerProxy;
-use crate::route::Arrival;
 
 /// Serves a client connection until it closes. [`Conn`] enforces the header, idle and write timeouts. Each request uses
 /// the current snapshot. `close_idle` closes the connection before its first request, and `close_kept_alive` between
 /// requests.
 pub(crate) async fn serve(
     conn: Conn,
-    arrival: Arrival,
+    hold: HoldOutcome,
     worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
     close_idle: &CancellationToken,
@@ -69,7 +69,7 @@ pub(crate) async fn serve(
             Err(refused) => (refused.head, Err(refused.failure)),
         };
         next.begin(&head, framing.ok());
-        if arrival == Arrival::Held && is_first_request && Box::pin(next.has_client_left()).await {
+        if hold == HoldOutcome::EndedLate && is_first_request && Box::pin(next.has_client_left()).await {
             return debug!("client left while the node held it");
         }
         let session = session::new(head, framing.err(), exchange.clone(), &info);

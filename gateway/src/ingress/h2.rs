@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::debug;
 
+use super::hold::HoldOutcome;
 use crate::downstream::conn;
 use crate::downstream::conn::LingeringConnection;
 use crate::downstream::exchange::ClientExchange as _;
@@ -36,7 +37,6 @@ use crate::downstream::h2::unread::UnreadBodies;
 use crate::downstream::head::parse;
 use crate::downstream::session;
 use crate::proxy::worker::WorkerProxy;
-use crate::route::Arrival;
 use crate::runtime::phase::Phase;
 
 /// The maximum number of concurrent streams per connection (RFC 9113, section 6.5.2). Browsers use about 100.
@@ -70,7 +70,7 @@ const RELEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// `piko_net::http2`. After `close_kept_alive`, an unused connection is closed even if its client ignores the GOAWAY.
 pub(crate) async fn serve(
     mut conn: Conn,
-    arrival: Arrival,
+    hold: HoldOutcome,
     tasks: TaskTracker,
     worker: &WorkerProxy,
     shutdown: &ShutdownWatch,
@@ -78,7 +78,7 @@ pub(crate) async fn serve(
     close_kept_alive: &CancellationToken,
 ) {
     // An HTTP/2 client never half-closes its connection.
-    if arrival == Arrival::Held && conn::has_ended(&conn) {
+    if hold == HoldOutcome::EndedLate {
         return debug!("client left while the node held it");
     }
     limit_unsent(conn.io().tcp());
@@ -133,7 +133,7 @@ pub(crate) async fn serve(
             }
             None => break,
         };
-        if arrival == Arrival::Held && is_reset(&mut respond) {
+        if hold == HoldOutcome::Held && is_reset(&mut respond) {
             continue;
         }
         if requests.len() >= 2 * MAX_STREAMS as usize {

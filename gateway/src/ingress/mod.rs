@@ -5,6 +5,7 @@
 //! - [`worker_balance`] assigns it to a worker.
 //! - [`app`] reads its PROXY protocol header, completes TLS and detects the protocol. If the server name decides who
 //!   serves it, [`client_hello`] reads that name first.
+//! - Just after the node's start, [`mod@hold`] makes it wait.
 //! - [`h1`], [`mod@h2`] or [`raw`] turns it into Pingora sessions.
 //!
 //! [`public_ports`] opens the TCP and [`udp`] ports that belong to one endpoint each, their [`port_owner`]. They share
@@ -17,6 +18,7 @@ mod descriptors;
 pub(crate) mod fuzz;
 mod h1;
 mod h2;
+mod hold;
 mod http;
 mod port_owner;
 mod public_ports;

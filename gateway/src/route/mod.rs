@@ -67,7 +67,7 @@ pub(crate) use registry::Registry;
 pub(crate) use registry::view::UpstreamView;
 pub(crate) use remote_retry::{MAX_RETRY_BUFFER, RemoteRetry, fits_retry_buffer};
 use roster::Rosters;
-pub(crate) use startup::{Arrival, StartupGrace};
+pub(crate) use startup::StartupGrace;
 pub(crate) use target::{Kind, Target};
 pub(crate) use tenancy::Tenancy;
 

@@ -10,14 +10,6 @@ use tokio::time::{Instant, sleep_until};
 /// would only delay the clients of those that are back.
 const MAX_HOLD: Duration = Duration::from_secs(3);
 
-/// Whether a client's connection is served as soon as it arrives.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Arrival {
-    Prompt,
-    /// Nothing reads the connection during the hold, so its client may have given up a request that is still unread.
-    Held,
-}
-
 /// The period of `proxy.endpoint_grace` that begins when the ports open.
 pub(crate) struct StartupGrace {
     grace: Duration,
@@ -36,8 +28,8 @@ impl StartupGrace {
     }
 
     /// Returns whether a client that arrives now has to wait.
-    pub(crate) fn arrival(&self) -> Arrival {
-        if self.end_of_hold().is_some() { Arrival::Held } else { Arrival::Prompt }
+    pub(crate) fn is_holding(&self) -> bool {
+        self.end_of_hold().is_some()
     }
 
     /// Holds a new client, before its host or port is looked up. Returns whether it had to wait.

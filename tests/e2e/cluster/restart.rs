@@ -309,11 +309,15 @@ async fn held_request_is_dropped_if_its_client_leaves_but_not_if_it_half_closes(
         restart(&mut deployment.node).await;
         let node = &deployment.node;
         let served_before = deployment.service.served();
+        let mut impatient = Vec::new();
         for request in [post("keep-alive"), post("close"), http2_post()] {
-            drop(send_raw(node, &request).await);
+            impatient.push(send_raw(node, &request).await);
         }
         let _canceled = send_raw(node, &[&http2_post(), CANCEL_FIRST_STREAM].concat()).await;
         let mut half_closed = send_raw(node, &post("close")).await;
+        // This is longer than a client takes to close if it wants no response.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        drop(impatient);
         half_closed.shutdown().await.unwrap();
 
         let mut response = String::new();
@@ -324,6 +328,23 @@ async fn held_request_is_dropped_if_its_client_leaves_but_not_if_it_half_closes(
         }
     }
     panic!("the service got the request of a client that had left, after every restart");
+}
+
+/// A busy machine may delay the close, so the restart is repeated until it has not.
+#[tokio::test]
+async fn held_request_runs_if_its_client_never_waited_for_the_response() {
+    let mut deployment = Deployment::start(true).await;
+    for _ in 0..10 {
+        restart(&mut deployment.node).await;
+        let served_before = deployment.service.served();
+        drop(send_raw(&deployment.node, &post("close")).await);
+        // This request is held just as long, and leaves the first one time to arrive.
+        assert_eq!(get(deployment.node.proxy, "/slow/1000", &[ENDPOINT]).await.unwrap().status, 200);
+        if deployment.service.served() == served_before + 2 {
+            return;
+        }
+    }
+    panic!("the request was lost, after every restart");
 }
 
 /// A busy machine may reload only after the hold, so the start is repeated until it has not.

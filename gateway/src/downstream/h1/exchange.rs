@@ -23,7 +23,6 @@ use super::half_close::{HalfClosedWatch, Wait, Watched, disconnect_error, is_clo
 use super::head::{Reader, RefusedHead};
 use super::read_buffer::{BufferedConn, STACK_BUFFER};
 use super::response::{ResponseOptions, ResponseWriter};
-use crate::downstream::conn::has_ended;
 use crate::downstream::exchange::{BodyChunk, ClientExchange, ExchangeStats, MAX_DRAIN};
 
 /// The maximum number of pipelined bytes to buffer. The rest stays in the socket.
@@ -102,12 +101,12 @@ impl Http1 {
         state.options = ResponseOptions::of(head);
     }
 
-    /// Returns whether the client has left before its request was read. A script that only reads, and does not request
-    /// keep-alive, is not probed, since it may expect the status line in one piece.
+    /// Probes a client whose FIN has arrived, and returns whether it has left. A script that only reads, and does not
+    /// request keep-alive, is not probed, since it may expect the status line in one piece.
     pub(crate) async fn has_client_left(&mut self) -> bool {
         let state = self.state.get_mut();
         let may_probe = state.client_keep_alive || !state.is_safe;
-        may_probe && has_ended(&state.io.conn) && is_closed(&mut state.io.conn, &mut state.response).await
+        may_probe && is_closed(&mut state.io.conn, &mut state.response).await
     }
 
     /// Ends a request. Returns true if the connection can be reused: keep-alive is on and both messages are complete.

@@ -23,7 +23,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The idle timeout of a keep-alive client, whose EOF almost always means a disconnect, as with browsers.
 const IDLE_TIMEOUT_KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// A script half-closes within this time of its request. A later EOF suggests that the client has timed out.
-const PROMPT_EOF: Duration = Duration::from_millis(100);
+pub(crate) const PROMPT_EOF: Duration = Duration::from_millis(100);
 /// The delay before the first probe after a prompt EOF, since some scripts expect the status line in a single read.
 const PROMPT_EOF_PROBE_DELAY: Duration = Duration::from_secs(2);
 /// The probes of [`is_closed`], which together leave time for a round trip. A client that stays is delayed this long.
@@ -83,7 +83,7 @@ impl HalfClosedWatch {
         let now = Instant::now();
         HalfClosedWatch {
             timer: Box::pin(sleep(CHECK_INTERVAL)),
-            ended_at: (has_read_eof || has_ended(conn)).then_some(now),
+            ended_at: (has_read_eof || has_ended(conn.io().tcp())).then_some(now),
             wait: Wait::ForResponse { sent: 0 },
             progressed_at: now,
             probes: 0,
@@ -121,7 +121,7 @@ impl HalfClosedWatch {
 
             let now = Instant::now();
             self.timer.as_mut().reset(now + CHECK_INTERVAL);
-            if self.ended_at.is_none() && has_ended(conn) {
+            if self.ended_at.is_none() && has_ended(conn.io().tcp()) {
                 self.ended_at = Some(now);
             }
             let Some(ended_at) = self.ended_at else { continue };

@@ -17,3 +17,5 @@ mod head;
 mod read_buffer;
 mod response;
 mod target;
+
+pub(crate) use half_close::PROMPT_EOF;
