@@ -27,8 +27,8 @@ use scenario::{Scenario, Signal};
 const SEEDS: u64 = 200;
 /// Later seeds that have found a fault.
 const REGRESSIONS: &[u64] = &[410, 995, 1042, 1602, 2224, 2591, 2838, 3424, 5052, 6696, 8701];
-/// Later seeds that have broken rule 6.
-const RESTART_REGRESSIONS: &[u64] = &[496];
+/// Later seeds that rule 6 is always checked with, because they have found a fault.
+const RESTART_REGRESSIONS: &[u64] = &[496, 1042, 3424];
 /// By how many seconds keeping sessions may delay new work.
 const MAX_DELAY: f64 = 5.0;
 /// The seconds in which a node closes a silent connection that has requests. Behind a connection limit, a session may
