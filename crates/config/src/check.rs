@@ -166,7 +166,7 @@ impl Search<'_> {
     /// Removes invalid keys until the rest loads. `first` replaces the first error.
     fn run<T: ConfigSpec>(&mut self, root: &mut Value, mut first: Option<ConfigError>) -> Option<Loaded<T>> {
         loop {
-            let Rejected { invalid: Invalid { key, message }, is_unknown_key } =
+            let Rejected { invalid: Invalid { key, message }, unknown_key } =
                 match finish(root, |key| self.positions.file_of(&self.as_written(key))) {
                     Ok(loaded) => return Some(loaded),
                     Err(rejected) => rejected,
@@ -180,10 +180,11 @@ impl Search<'_> {
             }
             let named = self.as_written(&key);
             let message = format!("{named}: {message}");
-            let error = first.take().unwrap_or_else(|| match is_unknown_key {
-                true => self.positions.unknown_key_error(&named, &message),
-                false => self.positions.error(&named, &message),
+            let error = first.take().unwrap_or_else(|| match &unknown_key {
+                Some(unknown) => self.positions.unknown_key_error(&named, unknown, &message),
+                None => self.positions.error(&named, &message),
             });
+            let is_unknown_key = unknown_key.is_some();
             let caused_by = self.cause(&named, &error);
             // If the key is absent, remove its closest parent.
             let Some(key) =

@@ -12,6 +12,7 @@ use serde_yaml::Value;
 
 use crate::input::limits::Budget;
 use crate::input::yaml;
+use crate::stray_secrets::{redact_duplicate, redact_unknown};
 use crate::typed::{deserialize, scalars};
 use crate::{keys, messages};
 
@@ -36,7 +37,7 @@ impl<T: DeserializeOwned> Fragment<T> {
         let text = str::from_utf8(text).map_err(|_| "is not UTF-8 text")?.trim_start_matches('\u{FEFF}');
         let mut value = match yaml::parse_json(text, &Budget::default()) {
             Some(parsed) => parsed.map_err(|limit| limit.to_string())?,
-            None => yaml::parse(text, &Budget::default()).map_err(describe)?,
+            None => yaml::parse(text, &Budget::default()).map_err(|error| describe(error, text))?,
         };
         yaml::merge(&mut value, "").map_err(|e| format!("{}: {}", e.key, e.message))?;
         scalars::coerce(&mut value, &self.schema);
@@ -68,16 +69,26 @@ impl<T: DeserializeOwned> Fragment<T> {
             Some(key) => {
                 Err(Invalid::new(key, "names a file, which only a configuration file can; set it there"))
             }
-            None => read.map_err(|error| messages::invalid_in(&self.schema, &error)),
+            None => read.map_err(|error| {
+                let invalid = messages::invalid_in(&self.schema, &error);
+                let redacted = messages::unknown_key(&error)
+                    .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &value, ""));
+                redacted.unwrap_or(invalid)
+            }),
         }
     }
 }
 
-fn describe(error: yaml::Error) -> String {
-    let (message, at) = match error {
+fn describe(error: yaml::Error, text: &str) -> String {
+    let (mut message, at) = match error {
         yaml::Error::Syntax(error) => (messages::without_location(&error), yaml::position_of(&error)),
         yaml::Error::Limit(limit, at) => (limit.to_string(), at),
     };
+    if let Some((section, name)) = messages::duplicate_key(&message)
+        && let Some(redacted) = redact_duplicate(section, name, text)
+    {
+        message = messages::with_key(redacted);
+    }
     at.map_or_else(|| message.clone(), |at| format!("line {}, column {}: {message}", at.line, at.column))
 }
 
@@ -104,6 +115,17 @@ mod tests {
         }
         assert!(fragment.parse(br#"{"name": "a", "name": "b"}"#).unwrap_err().contains("duplicate"));
         assert!(fragment.parse(&[b'['; 100_000]).unwrap_err().contains("nested deeper"));
+    }
+
+    #[test]
+    fn the_rest_of_a_secret_is_not_named_as_a_key() {
+        let fragment = Fragment::<Example>::default();
+        let json = fragment.parse(b"{name: https://user:pass,hunter2}").unwrap();
+        let unknown = format!("{:?}", fragment.read(&json).unwrap_err());
+        let duplicate = fragment.parse(b"{name: https://user:pass,hunter2,hunter2}").unwrap_err();
+        for error in [unknown, duplicate] {
+            assert!(error.contains("needs quotes") && !error.contains("hunter2"), "{error}");
+        }
     }
 
     #[test]

@@ -68,7 +68,7 @@ pub fn no_file_hint(unknown: &str, nearest: &str) -> Option<String> {
 
 /// Whether a key of this name holds a secret, in any section.
 pub(crate) fn holds_secret(name: &str) -> bool {
-    SECRETS.iter().any(|(pattern, _)| pattern.rsplit('.').next() == Some(name))
+    name == "basic_auth" || SECRETS.iter().any(|(pattern, _)| pattern.rsplit('.').next() == Some(name))
 }
 
 /// The values that a pattern names, with their keys.

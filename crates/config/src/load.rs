@@ -17,7 +17,7 @@ use crate::inline_secrets::reject_paths_as_secrets;
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
-use crate::stray_secrets::without_secret;
+use crate::stray_secrets::redact_unknown;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
 use crate::{messages, misspelled, structured};
@@ -156,7 +156,7 @@ pub(crate) fn located(Invalid { key, message }: Invalid, positions: &Positions) 
 /// The first error of a configuration.
 pub(crate) struct Rejected {
     pub(crate) invalid: Invalid,
-    pub(crate) is_unknown_key: bool,
+    pub(crate) unknown_key: Option<messages::UnknownKey>,
 }
 
 /// Deserializes, resolves paths and validates. `file_of` returns the file that sets a key.
@@ -173,11 +173,11 @@ pub(crate) fn finish<'p, T: ConfigSpec>(
     };
     let config: T = deserialize::from_value(root, Some(&resolve)).map_err(|e| Rejected {
         invalid: messages::invalid::<T>(&e),
-        is_unknown_key: messages::is_unknown_key(&e),
+        unknown_key: messages::unknown_key(&e),
     })?;
     reject_paths_as_secrets(root, &file_of)
         .and_then(|()| config.validate())
-        .map_err(|invalid| Rejected { invalid, is_unknown_key: false })?;
+        .map_err(|invalid| Rejected { invalid, unknown_key: None })?;
     Ok((config, settings.into_inner()))
 }
 
@@ -254,11 +254,10 @@ fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<
     let mut alone = Value::Mapping(Mapping::new());
     keys::put(&mut alone, &key.path, value.clone());
     if let Err(e) = deserialize::from_value::<T>(&alone, None) {
-        if messages::is_unknown_key(&e) {
-            let message = without_secret(messages::explain::<T>(&e), &messages::key_of(&e), setting.text());
-            return Err(ConfigError::Value { origin: setting.origin.clone(), message });
-        }
-        return Err(with_origin(messages::invalid::<T>(&e)));
+        let invalid = messages::invalid::<T>(&e);
+        let redacted = messages::unknown_key(&e)
+            .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &alone, setting.text()));
+        return Err(with_origin(redacted.unwrap_or(invalid)));
     }
     keys::put(root, &key.path, value);
     Ok(())

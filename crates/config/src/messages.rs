@@ -10,8 +10,14 @@ use crate::typed::deserialize::TypeError;
 
 /// The keys of a policy's `access`. A listener has `allow_ips` without that section, so users write it beside it.
 const ACCESS_KEYS: [&str; 4] = ["allow_ips", "deny_ips", "any_of", "allow_destinations"];
-/// The start of the hint for an unknown name that resembles no known one.
-pub(crate) const NO_SUGGESTION: &str = "expected one of";
+
+/// A key that serde rejected.
+pub(crate) struct UnknownKey {
+    /// The last part of its path.
+    pub(crate) name: String,
+    /// Whether the name is close to a known one.
+    pub(crate) has_suggestion: bool,
+}
 
 /// Strips the position that serde_yaml appends, since it is printed before the message instead.
 pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
@@ -22,27 +28,30 @@ pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
     }
 }
 
-/// Extracts the key from a parser error such as `proxy: duplicate entry with key "timeout"`.
-pub(crate) fn duplicate_key(message: &str) -> Option<String> {
-    let (section, key) = message.split_once("duplicate entry with key \"")?;
-    Some(format!("{}{}", section.replace(": ", "."), key.strip_suffix('"')?))
+/// Extracts the section and the name from a parser error such as `proxy: duplicate entry with key "timeout"`.
+pub(crate) fn duplicate_key(message: &str) -> Option<(&str, &str)> {
+    let (section, name) = message.split_once("duplicate entry with key \"")?;
+    Some((section.trim_end_matches(": "), name.strip_suffix('"')?))
 }
 
 /// The key that an error is about. For an unknown key, serde reports the section.
-pub(crate) fn key_of(TypeError { key, message }: &TypeError) -> String {
-    let unknown = message.strip_prefix("unknown field `").and_then(|rest| rest.split('`').next());
-    unknown.map_or_else(|| key.clone(), |name| below(key, name))
+pub(crate) fn key_of(error: &TypeError) -> String {
+    match unknown_key(error) {
+        Some(unknown) => below(&error.key, &unknown.name),
+        None => error.key.clone(),
+    }
 }
 
-/// Whether serde rejected a key rather than its value.
-pub(crate) fn is_unknown_key(error: &TypeError) -> bool {
-    key_of(error) != error.key
+/// Returns the key, if serde rejected a key rather than its value.
+pub(crate) fn unknown_key(error: &TypeError) -> Option<UnknownKey> {
+    let (name, listed) = error.message.strip_prefix("unknown field `")?.split_once('`')?;
+    let has_suggestion = suggestion(name, &listed_names(listed)).is_some();
+    Some(UnknownKey { name: name.to_owned(), has_suggestion })
 }
 
-/// A type error as `KEY: MESSAGE`.
-pub(crate) fn explain<T: ConfigSpec>(error: &TypeError) -> String {
-    let Invalid { key, message } = invalid::<T>(error);
-    format!("{key}: {message}")
+/// An error as `KEY: MESSAGE`. An error about the whole document has no key.
+pub(crate) fn with_key(Invalid { key, message }: Invalid) -> String {
+    if key.is_empty() { message } else { format!("{key}: {message}") }
 }
 
 /// Rewrites a type error for users. Messages from Piko's own types are kept.
@@ -83,26 +92,33 @@ pub(crate) fn type_error(error: &serde_yaml::Error) -> TypeError {
 
 /// Suggests the closest of the names that serde lists in backticks, or lists all if none is close.
 fn nearest(unknown: &str, listed: &str) -> String {
-    let known: Vec<_> = listed.split('`').skip(1).step_by(2).collect();
+    let known = listed_names(listed);
+    suggestion(unknown, &known).unwrap_or_else(|| format!("expected one of: {}", known.join(", ")))
+}
+
+fn listed_names(listed: &str) -> Vec<&str> {
+    listed.split('`').skip(1).step_by(2).collect()
+}
+
+/// Returns a hint for an unknown name that is close to a known one.
+fn suggestion(unknown: &str, known: &[&str]) -> Option<String> {
     // `secret_path` is closer to `secret`, which would take the path for the secret.
     let stem = ["_path", "_filename", "file", "path"].iter().find_map(|end| unknown.strip_suffix(end));
     if let Some(for_file) =
         stem.map(|stem| format!("{stem}_file")).filter(|name| known.contains(&name.as_str()))
     {
-        return format!("did you mean `{for_file}`?");
+        return Some(format!("did you mean `{for_file}`?"));
     }
     if ACCESS_KEYS.contains(&unknown) && known.contains(&"access") {
-        return format!("put it under `access`, as in `access: {{{unknown}: […]}}`");
+        return Some(format!("put it under `access`, as in `access: {{{unknown}: […]}}`"));
     }
     let by_likeness =
         |a: &&&str, b: &&&str| strsim::jaro_winkler(a, unknown).total_cmp(&strsim::jaro_winkler(b, unknown));
     if let Some(hint) = known.iter().max_by(by_likeness).and_then(|closest| no_file_hint(unknown, closest)) {
-        return hint;
+        return Some(hint);
     }
-    match known.iter().filter(|known| is_misspelling(unknown, known)).max_by(by_likeness) {
-        Some(known) => format!("did you mean `{known}`?"),
-        None => format!("{NO_SUGGESTION}: {}", known.join(", ")),
-    }
+    let closest = known.iter().filter(|known| is_misspelling(unknown, known)).max_by(by_likeness)?;
+    Some(format!("did you mean `{closest}`?"))
 }
 
 /// Describes the value that was found. Strings are not echoed, since one may be a misplaced secret.
@@ -233,7 +249,7 @@ mod tests {
         ] {
             let root = serde_yaml::from_str(yaml).expect(yaml);
             let error = crate::typed::deserialize::from_value::<Root>(&root, None).expect_err(yaml);
-            assert_eq!(explain::<Root>(&error), expected, "{yaml}");
+            assert_eq!(with_key(invalid::<Root>(&error)), expected, "{yaml}");
         }
     }
 }

@@ -11,7 +11,8 @@ use crate::compat::aliases::Alias;
 use crate::error::ConfigError;
 use crate::keys;
 use crate::line_index::{LineIndex, Position};
-use crate::stray_secrets::without_secret;
+use crate::messages::{UnknownKey, with_key};
+use crate::stray_secrets::redact_unknown;
 
 /// The positions of the keys in all files of a configuration.
 #[derive(Default)]
@@ -98,10 +99,13 @@ impl Positions {
     }
 
     /// Like [`Positions::error`], for an unknown key, whose name may be part of a secret.
-    pub(crate) fn unknown_key_error(&self, key: &str, message: &str) -> ConfigError {
+    pub(crate) fn unknown_key_error(&self, key: &str, unknown: &UnknownKey, message: &str) -> ConfigError {
         let mut error = self.error(key, message);
-        if let (ConfigError::File { message, .. }, Some(resolved)) = (&mut error, self.find(key)) {
-            *message = without_secret(std::mem::take(message), &resolved.key, &resolved.source.text);
+        if let ConfigError::File { message, .. } = &mut error
+            && let Some(ResolvedKey { source, key, .. }) = self.find(key)
+            && let Some(redacted) = redact_unknown(&key, unknown, &source.root, &source.text)
+        {
+            *message = with_key(redacted);
         }
         error
     }

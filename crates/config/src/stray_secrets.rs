@@ -1,117 +1,132 @@
-//! Secrets that a slip in the YAML has turned into keys, which an error about an unknown key must not name.
+//! Secrets that a slip in the YAML has turned into keys, which an error about such a key must not name.
 //!
 //! In `{secret: a,b}`, the key `b` is the rest of the secret, and in `{secret=a}` the key holds all of it.
 
+use piko_units::Invalid;
+use serde_yaml::Value;
+
 use crate::inline_secrets::holds_secret;
-use crate::keys;
-use crate::messages::NO_SUGGESTION;
+use crate::keys::{self, below};
+use crate::messages::UnknownKey;
 
 const QUOTE_HINT: &str = "inside {…}, a value with a comma needs quotes";
 /// The characters that people write between a key and its value.
 const SEPARATORS: [char; 4] = [':', '=', ' ', '\t'];
 
-/// Returns the message about an unknown key of `text`, or another if the key may be part of a secret.
-pub(crate) fn without_secret(message: String, key: &str, text: &str) -> String {
-    // A name that is close to a known key is a typo, and no secret.
-    let is_typo = !message.contains(NO_SUGGESTION);
-    for (section, name) in keys::splits(key) {
-        let Some(name) = name else { break };
-        if let Some(problem) = stray_value(name, text, is_typo) {
-            return format!("{section}: {problem}");
-        }
-        let first = name.split('.').next().unwrap_or_default();
-        if let Some(replacement) = joined_value(first) {
-            return format!("{section}.{replacement}");
-        }
+/// Returns another error for an unknown key, if its name may be part of a secret.
+///
+/// `key` is the whole path in `root`. `text` is the source of `root`, or empty if the source is gone.
+pub(crate) fn redact_unknown(key: &str, unknown: &UnknownKey, root: &Value, text: &str) -> Option<Invalid> {
+    let name = unknown.name.as_str();
+    let section = key.strip_suffix(name)?.trim_end_matches('.');
+    if let Some((secret_key, problem)) = joined_secret(name) {
+        return Some(Invalid::new(below(section, secret_key), problem));
     }
-    joined_value(key).unwrap_or(message)
-}
-
-/// Describes a key that is joined with its value, as in `secret=a`, and names only the key.
-fn joined_value(name: &str) -> Option<String> {
-    let (key, _) = name.split_once(SEPARATORS)?;
-    let rest = &name[key.len()..];
-    if rest.starts_with(':') {
-        return Some(format!("{key}: needs a space after its colon"));
+    // No value reaches into a key that starts a line of its own.
+    if starts_line(name, text) {
+        return None;
     }
-    // After any other key, a space is more likely to stand for an underscore.
-    if rest.starts_with('=') || holds_secret(key) {
-        return Some(format!("{key}: needs a colon and a space before its value"));
+    let mapping = if section.is_empty() { root } else { keys::find(root, section).unwrap_or(&Value::Null) };
+    let is_typo = unknown.has_suggestion && !name.contains(SEPARATORS);
+    let is_beside_secret = has_secret(mapping);
+    let has_value = mapping.get(name).is_some_and(|value| !value.is_null());
+    if !has_value && (is_beside_secret || !is_typo) {
+        let problem = format!("has a key without a value; write `key: value`, and {QUOTE_HINT}");
+        return Some(Invalid::new(section, problem));
+    }
+    if is_beside_secret && !is_typo && !looks_like_key(name) {
+        let problem = format!("has an unknown key, which may be the rest of a secret; {QUOTE_HINT}");
+        return Some(Invalid::new(section, problem));
     }
     None
 }
 
-/// Describes a key that `text` writes like a value, or like the rest of one.
-fn stray_value(name: &str, text: &str, is_typo: bool) -> Option<String> {
+/// Returns another error for a key that `text` has twice, if its name may be part of a secret.
+///
+/// Such a text has no tree, so the name is shown only if the text has it where people write keys.
+pub(crate) fn redact_duplicate(section: &str, name: &str, text: &str) -> Option<Invalid> {
     for (at, _) in text.match_indices(name) {
-        let before = &text[..at];
-        let after = text[at + name.len()..].trim_start_matches(['"', '\'']).trim_start();
-        let has_no_value = after.starts_with([',', '}']);
-        // The name in an error ends at its first backtick.
-        if !has_no_value && !after.starts_with([':', '`']) {
-            continue;
-        }
-        if has_no_value && before.trim_end().ends_with(',') {
-            return Some(format!("has a key without a value; {QUOTE_HINT}"));
-        }
-        if is_typo && !name.contains(SEPARATORS) {
-            continue;
-        }
-        if has_no_value && before.trim_end().ends_with('{') && !starts_with_secret_key(name) {
-            return Some("has a key without a value; write `key: value`".to_owned());
-        }
-        if may_continue_secret(before, name) {
-            return Some(format!("has an unknown key after a comma; {QUOTE_HINT}"));
+        let starts_entry = at == 0 || text[..at].ends_with([' ', '\n', '{', '"', '\'']);
+        let after = text[at + name.len()..].trim_start_matches(['"', '\'', ' ']);
+        if starts_entry && after.starts_with(':') {
+            return None;
         }
     }
-    None
+    Some(Invalid::new(section, format!("has a key that is written twice; {QUOTE_HINT}")))
 }
 
-/// Whether the name starts with a key for a secret, so that the part before the secret is safe to show.
-fn starts_with_secret_key(name: &str) -> bool {
-    name.split_once(SEPARATORS).is_some_and(|(key, _)| holds_secret(key))
+/// Splits the key off a name such as `secret=a`, and describes the slip.
+fn joined_secret(name: &str) -> Option<(&str, &'static str)> {
+    let (key, _) = name.split_once(SEPARATORS)?;
+    if !holds_secret(key) {
+        return None;
+    }
+    if name[key.len()..].starts_with(':') {
+        return Some((key, "needs a space after its colon"));
+    }
+    Some((key, "needs a colon and a space before its value"))
 }
 
-/// Whether the key that follows `before` may be the rest of a secret or a URL that has no quotes.
-fn may_continue_secret(before: &str, name: &str) -> bool {
-    let looks_like_key = name.chars().all(|character| character.is_ascii_lowercase() || character == '_');
-    if looks_like_key && before.ends_with(char::is_whitespace) {
-        return false;
-    }
-    let without_indicator = before.trim_end_matches(['"', '\'', '?']);
-    let Some(entries) = without_indicator.trim_end().strip_suffix(',') else { return false };
-    let last_entry = entries.rsplit(['{', ',']).next().unwrap_or_default();
-    let Some((last_key, value)) = last_entry.split_once(':') else { return false };
-    let value = value.trim();
-    if value.starts_with(['"', '\'']) || value.ends_with([']', '}']) {
-        return false;
-    }
-    holds_secret(last_key.trim().trim_matches(['"', '\''])) || value.contains("://")
+/// Whether a line of `text` starts with this key and its colon, as in YAML's block style.
+fn starts_line(name: &str, text: &str) -> bool {
+    text.lines().any(|line| {
+        let entry = line.trim_start_matches([' ', '-', '"', '\'']);
+        entry
+            .strip_prefix(name)
+            .is_some_and(|rest| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':'))
+    })
+}
+
+/// Whether a mapping has a secret, or a URL, which can contain one.
+fn has_secret(mapping: &Value) -> bool {
+    let mut entries = mapping.as_mapping().into_iter().flatten();
+    entries.any(|(key, value)| {
+        key.as_str().is_some_and(holds_secret) || value.as_str().is_some_and(|text| text.contains("://"))
+    })
+}
+
+fn looks_like_key(name: &str) -> bool {
+    name.chars().all(|character| character.is_ascii_lowercase() || character == '_')
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test may panic")]
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_key_with_a_space_keeps_its_suggestion() {
-        let message = "proxy.bind addr: unknown key; did you mean `bind_addr`?";
-        assert_eq!(without_secret(message.into(), "proxy.bind addr", "proxy: {bind addr: a}"), message);
+    fn is_named(name: &str, has_suggestion: bool, text: &str) -> bool {
+        let unknown = UnknownKey { name: name.into(), has_suggestion };
+        let root = serde_yaml::from_str(text).unwrap();
+        redact_unknown(&below("auth", name), &unknown, &root, text).is_none()
     }
 
     #[test]
     fn a_key_that_is_no_part_of_a_secret_is_named() {
-        for (text, hint) in [
-            ("{issuer: a,zzz: b}", NO_SUGGESTION),
-            ("{secret: a, zzz: b}", NO_SUGGESTION),
-            ("{secret: 'a',zzz: b}", NO_SUGGESTION),
-            ("{jwks: {token: a},zzz: b}", NO_SUGGESTION),
-            ("jwks: {token: a,zzzz: b}\nzzz: b", NO_SUGGESTION),
-            (r#"{"secret":"a","zzz":2}"#, NO_SUGGESTION),
-            ("{secret: a,zzz: b}", "did you mean `zz`?"),
+        for (name, text) in [
+            ("zzz", "auth: {issuer: a,zzz: b}"),
+            ("zzz", "auth: {secret: a, zzz: b}"),
+            ("zzz", "auth: {secret: 'a',zzz: b}"),
+            ("Zz9", "auth: {jwks: {token: a},Zz9: b}"),
+            ("zzz", r#"{"auth":{"secret":"a","zzz":2}}"#),
+            ("bind addr", "auth: {bind addr: a}"),
+            ("Zz9", "auth:\n  secret: a\n  Zz9: b"),
+            ("Zz9", "auth:\n  secret: a\n  'Zz9':"),
         ] {
-            let message = format!("auth.zzz: unknown key; {hint}");
-            assert_eq!(without_secret(message.clone(), "auth.zzz", text), message, "{text}");
+            assert!(is_named(name, false, text), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_typo_is_named_unless_it_may_end_a_secret() {
+        assert!(is_named("Issuer", true, "auth: {secret: a,Issuer: b}"));
+        assert!(is_named("isuer", true, "auth: {isuer}"));
+        assert!(!is_named("isuer", true, "auth: {secret: a,isuer}"));
+    }
+
+    #[test]
+    fn a_key_that_is_written_twice_is_named() {
+        for text in ["a: 1\na: 2", "{a: 1,a: 2}", "{b: 1, a: 1, a: 2}", r#"{"b":1,"a":1,"a":2}"#] {
+            assert_eq!(redact_duplicate("", "a", text), None, "{text}");
         }
     }
 }

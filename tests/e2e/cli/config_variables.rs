@@ -88,8 +88,13 @@ fn a_secret_that_is_read_as_a_key_is_not_shown() {
         ("{hmac_secret_key: pass,?hunter2}", "a value with a comma needs quotes"),
         ("{jwks: {endpoint: https://user:pass,hunter2: tail}}", "a value with a comma needs quotes"),
         ("{'hmac_secret_key': pass,hunter2: tail}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,&anchor hunter2}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,!tag hunter2}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,hunter2 #tail\n }", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,hunter2`tail}", "a value with a comma needs quotes"),
+        ("{hmac_secret_key: pass,issuer: a,hunter2: tail}", "a value with a comma needs quotes"),
         ("{hmac_secret_key=hunter2}", "hmac_secret_key: needs a colon and a space"),
-        ("{issuer: a, hmac_secret_key=hunter2.hunter2}", "has a key without a value"),
+        ("{issuer: a, hmac_secret_key=hunter2.hunter2}", "hmac_secret_key: needs a colon and a space"),
         ("{hmac_secret_key hunter2}", "hmac_secret_key: needs a colon and a space"),
         ("{hmac_secrt_key hunter2}", "has a key without a value"),
         ("{hunter2}", "has a key without a value"),
@@ -105,6 +110,21 @@ fn a_secret_that_is_read_as_a_key_is_not_shown() {
         for outcome in [from_variable, from_file, checked] {
             assert!(outcome.stderr.contains(hint) && !outcome.stderr.contains("hunter2"), "{outcome:?}");
         }
+    }
+}
+
+#[test]
+fn the_rest_of_a_login_or_a_repeated_part_of_a_secret_is_not_shown() {
+    for text in [
+        "listeners: [{endpoint_id: a, addr: 3000, basic_auth: al:pass,hunter2: tail}]",
+        "cluster: {secret: pass,hunter2,hunter2}",
+        "cluster: {secret: pass,hunter2: a,hunter2: b}",
+    ] {
+        let outcome = WorkDir::with(&[("piko.yaml", text)]).run("config check piko.yaml", &[]);
+        assert!(
+            outcome.stderr.contains("needs quotes") && !outcome.stderr.contains("hunter2"),
+            "{outcome:?}"
+        );
     }
 }
 

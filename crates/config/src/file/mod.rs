@@ -16,7 +16,7 @@ use crate::foreign::Tool;
 use crate::input::limits::Budget;
 use crate::input::yaml;
 use crate::line_index::{LineIndex, Position};
-use crate::stray_secrets::without_secret;
+use crate::stray_secrets::redact_unknown;
 use crate::typed::{deserialize, scalars};
 use crate::{keys, messages, text};
 
@@ -105,10 +105,9 @@ impl File {
     pub(crate) fn first_type_error<T: ConfigSpec>(&self) -> Option<ConfigError> {
         let e = deserialize::from_value::<T>(&self.root, None).err()?;
         let key = messages::key_of(&e);
-        let mut message = messages::explain::<T>(&e);
-        if messages::is_unknown_key(&e) {
-            message = without_secret(message, &key, &self.text);
-        }
+        let redacted = messages::unknown_key(&e)
+            .and_then(|unknown| redact_unknown(&key, &unknown, &self.root, &self.text));
+        let message = messages::with_key(redacted.unwrap_or_else(|| messages::invalid::<T>(&e)));
         Some(ConfigError::File {
             path: self.path.clone(),
             at: self.position_of_type_error::<T>(&key),
