@@ -25,8 +25,9 @@ pub(super) enum HoldOutcome {
 pub(super) async fn hold(stream: &TcpStream, startup: &StartupGrace) -> HoldOutcome {
     let mut has_waited = false;
     let watching = async {
-        // The first read reports an error of the socket.
-        let _ = stream.readable().await;
+        // A socket can count as readable before it has any bytes, so this waits for a byte. The first read reports an
+        // error of the socket.
+        let _ = stream.peek(&mut [0]).await;
         sleep(PROMPT_EOF).await;
         has_waited = !has_ended(stream);
         pending::<Infallible>().await

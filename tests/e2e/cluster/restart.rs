@@ -347,6 +347,26 @@ async fn held_request_runs_if_its_client_never_waited_for_the_response() {
     panic!("the request was lost, after every restart");
 }
 
+/// A busy machine may delay the close, so the restart is repeated until it has not.
+#[tokio::test]
+async fn held_request_runs_if_its_client_connected_early_and_never_waited_for_the_response() {
+    let mut deployment = Deployment::start(true).await;
+    for _ in 0..10 {
+        restart(&mut deployment.node).await;
+        let served_before = deployment.service.served();
+        let mut early = TcpStream::connect(deployment.node.proxy).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        early.write_all(&post("close")).await.unwrap();
+        drop(early);
+        // This request is held just as long, and leaves the first one time to arrive.
+        assert_eq!(get(deployment.node.proxy, "/slow/1000", &[ENDPOINT]).await.unwrap().status, 200);
+        if deployment.service.served() == served_before + 2 {
+            return;
+        }
+    }
+    panic!("the request was lost, after every restart");
+}
+
 /// A busy machine may reload only after the hold, so the start is repeated until it has not.
 #[tokio::test]
 async fn held_request_follows_a_reload_during_the_hold() {
