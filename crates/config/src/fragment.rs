@@ -12,9 +12,10 @@ use serde_yaml::Value;
 
 use crate::input::limits::Budget;
 use crate::input::yaml;
+use crate::line_index::LineIndex;
 use crate::stray_secrets::{redact_duplicate, redact_unknown};
 use crate::typed::{deserialize, scalars};
-use crate::{keys, messages};
+use crate::{keys, lost_values, messages};
 
 /// Reads values of the type `T`.
 pub struct Fragment<T> {
@@ -39,7 +40,8 @@ impl<T: DeserializeOwned> Fragment<T> {
             Some(parsed) => parsed.map_err(|limit| limit.to_string())?,
             None => yaml::parse(text, &Budget::default()).map_err(|error| describe(error, text))?,
         };
-        yaml::merge(&mut value, "").map_err(|e| format!("{}: {}", e.key, e.message))?;
+        yaml::merge(&mut value, "").map_err(messages::with_key)?;
+        lost_values::reject(&value, &self.schema, "", text).map_err(messages::with_key)?;
         scalars::coerce(&mut value, &self.schema);
         serde_json::to_value(value).map_err(|e| e.to_string())
     }
@@ -72,7 +74,7 @@ impl<T: DeserializeOwned> Fragment<T> {
             None => read.map_err(|error| {
                 let invalid = messages::invalid_in(&self.schema, &error);
                 let redacted = messages::unknown_key(&error)
-                    .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &value, ""));
+                    .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &value, None));
                 redacted.unwrap_or(invalid)
             }),
         }
@@ -80,14 +82,16 @@ impl<T: DeserializeOwned> Fragment<T> {
 }
 
 fn describe(error: yaml::Error, text: &str) -> String {
-    let (mut message, at) = match error {
+    let (mut message, mut at) = match error {
         yaml::Error::Syntax(error) => (messages::without_location(&error), yaml::position_of(&error)),
         yaml::Error::Limit(limit, at) => (limit.to_string(), at),
     };
-    if let Some((section, name)) = messages::duplicate_key(&message)
-        && let Some(redacted) = redact_duplicate(section, name, text)
-    {
-        message = messages::with_key(redacted);
+    if let Some((section, name)) = messages::duplicate_key(&message) {
+        // The parser only reports where the mapping begins.
+        at = LineIndex::of(text).duplicate(&keys::below(section, name)).or(at);
+        if let Some(redacted) = redact_duplicate(section, name, text) {
+            message = messages::with_key(redacted);
+        }
     }
     at.map_or_else(|| message.clone(), |at| format!("line {}, column {}: {message}", at.line, at.column))
 }
@@ -126,6 +130,23 @@ mod tests {
         for error in [unknown, duplicate] {
             assert!(error.contains("needs quotes") && !error.contains("hunter2"), "{error}");
         }
+    }
+
+    #[test]
+    fn an_ordinary_unknown_key_is_named() {
+        for (json, name) in [
+            (json!({ "name": "https://a.test/", "status-code": 301 }), "status-code"),
+            (json!({ "name": "https://a.test/", "statusCode": 301 }), "statusCode"),
+            (json!({ "password": null }), "password"),
+        ] {
+            assert_eq!(Fragment::<Example>::default().read(&json).unwrap_err().key, name);
+        }
+    }
+
+    #[test]
+    fn a_duplicate_key_is_reported_on_its_own_line() {
+        let error = Fragment::<Example>::default().parse(b"name: a\nfile: b\nname: c\n").unwrap_err();
+        assert!(error.starts_with("line 3, column 1: duplicate"), "{error}");
     }
 
     #[test]

@@ -1,5 +1,5 @@
 //! Keys that hold a secret itself, and the mistake of giving them its path. The text of the path would become the secret,
-//! which anyone can guess.
+//! which anyone can guess. The opposite mistake would print the secret as the name of a missing file.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use serde_yaml::Value;
 
 use crate::input::yaml;
 use crate::keys::below;
-use crate::typed::paths;
+use crate::typed::paths::{self, PathSetting};
 
 const USE_VARIABLE: &str = "pass the secret itself in a variable, or use a public key set with jwks.endpoint";
 
@@ -53,6 +53,23 @@ pub fn reject_paths_as_secrets<'p>(
         }
     }
     Ok(())
+}
+
+/// Rejects PEM text or a JWT in a key that takes a path. The error does not quote it.
+pub(crate) fn reject_secrets_as_paths(settings: &[PathSetting]) -> Result<(), Invalid> {
+    for setting in settings {
+        if is_file_content(&setting.written.to_string_lossy()) && !setting.resolved.exists() {
+            let message =
+                "takes the path of a file, not its content; save the text in a file, and name that file";
+            return Err(Invalid::new(&setting.key, message));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the text is in the PEM format, or starts like a JWT or like PEM text in base64.
+fn is_file_content(text: &str) -> bool {
+    text.contains("-----BEGIN ") || ["eyJ", "LS0tLS1CRUdJTi"].iter().any(|start| text.starts_with(start))
 }
 
 /// The hint for an unknown key, flag or variable that asks for a file, if the `nearest` known one takes no path.

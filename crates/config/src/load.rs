@@ -13,7 +13,7 @@ use crate::document::{self, Document};
 use crate::empty::{self, EmptyOverride};
 use crate::error::ConfigError;
 use crate::flags::Flags;
-use crate::inline_secrets::reject_paths_as_secrets;
+use crate::inline_secrets::{reject_paths_as_secrets, reject_secrets_as_paths};
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
@@ -175,10 +175,12 @@ pub(crate) fn finish<'p, T: ConfigSpec>(
         invalid: messages::invalid::<T>(&e),
         unknown_key: messages::unknown_key(&e),
     })?;
-    reject_paths_as_secrets(root, &file_of)
+    let settings = settings.into_inner();
+    reject_secrets_as_paths(&settings)
+        .and_then(|()| reject_paths_as_secrets(root, &file_of))
         .and_then(|()| config.validate())
         .map_err(|invalid| Rejected { invalid, unknown_key: None })?;
-    Ok((config, settings.into_inner()))
+    Ok((config, settings))
 }
 
 /// A key's value in one layer, under one spelling.
@@ -256,7 +258,7 @@ fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<
     if let Err(e) = deserialize::from_value::<T>(&alone, None) {
         let invalid = messages::invalid::<T>(&e);
         let redacted = messages::unknown_key(&e)
-            .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &alone, setting.text()));
+            .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &alone, Some(setting.text())));
         return Err(with_origin(redacted.unwrap_or(invalid)));
     }
     keys::put(root, &key.path, value);

@@ -103,7 +103,7 @@ impl Positions {
         let mut error = self.error(key, message);
         if let ConfigError::File { message, .. } = &mut error
             && let Some(ResolvedKey { source, key, .. }) = self.find(key)
-            && let Some(redacted) = redact_unknown(&key, unknown, &source.root, &source.text)
+            && let Some(redacted) = redact_unknown(&key, unknown, &source.root, Some(&source.text))
         {
             *message = with_key(redacted);
         }

@@ -10,29 +10,37 @@ use crate::keys::{self, below};
 use crate::messages::UnknownKey;
 
 const QUOTE_HINT: &str = "inside {…}, a value with a comma needs quotes";
+/// The problem of a mapping with an entry that is only a key.
+pub(crate) const NO_VALUE: &str = "has a key without a value; a colon needs a space after it, and inside {…}, a value with a comma needs quotes";
 /// The characters that people write between a key and its value.
 const SEPARATORS: [char; 4] = [':', '=', ' ', '\t'];
 
 /// Returns another error for an unknown key, if its name may be part of a secret.
 ///
-/// `key` is the whole path in `root`. `text` is the source of `root`, or empty if the source is gone.
-pub(crate) fn redact_unknown(key: &str, unknown: &UnknownKey, root: &Value, text: &str) -> Option<Invalid> {
+/// `key` is the whole path in `root`. `text` is the source of `root`, which a stored entry does not have.
+pub(crate) fn redact_unknown(
+    key: &str,
+    unknown: &UnknownKey,
+    root: &Value,
+    text: Option<&str>,
+) -> Option<Invalid> {
     let name = unknown.name.as_str();
     let section = key.strip_suffix(name)?.trim_end_matches('.');
     if let Some((secret_key, problem)) = joined_secret(name) {
         return Some(Invalid::new(below(section, secret_key), problem));
     }
     // No value reaches into a key that starts a line of its own.
-    if starts_line(name, text) {
+    if text.is_some_and(|text| starts_line(name, text)) {
         return None;
     }
     let mapping = if section.is_empty() { root } else { keys::find(root, section).unwrap_or(&Value::Null) };
     let is_typo = unknown.has_suggestion && !name.contains(SEPARATORS);
     let is_beside_secret = has_secret(mapping);
     let has_value = mapping.get(name).is_some_and(|value| !value.is_null());
-    if !has_value && (is_beside_secret || !is_typo) {
-        let problem = format!("has a key without a value; write `key: value`, and {QUOTE_HINT}");
-        return Some(Invalid::new(section, problem));
+    // Without the source, an entry `a:` looks like `{a}`, and is far more common.
+    let is_empty_setting = text.is_none() && looks_like_key(name);
+    if !has_value && (is_beside_secret || !(is_typo || is_empty_setting)) {
+        return Some(Invalid::new(section, NO_VALUE));
     }
     if is_beside_secret && !is_typo && !looks_like_key(name) {
         let problem = format!("has an unknown key, which may be the rest of a secret; {QUOTE_HINT}");
@@ -85,8 +93,9 @@ fn has_secret(mapping: &Value) -> bool {
     })
 }
 
+/// Whether the name is made of words, which a generated secret hardly is.
 fn looks_like_key(name: &str) -> bool {
-    name.chars().all(|character| character.is_ascii_lowercase() || character == '_')
+    name.chars().all(|character| character.is_ascii_alphabetic() || matches!(character, '_' | '-'))
 }
 
 #[cfg(test)]
@@ -97,7 +106,7 @@ mod tests {
     fn is_named(name: &str, has_suggestion: bool, text: &str) -> bool {
         let unknown = UnknownKey { name: name.into(), has_suggestion };
         let root = serde_yaml::from_str(text).unwrap();
-        redact_unknown(&below("auth", name), &unknown, &root, text).is_none()
+        redact_unknown(&below("auth", name), &unknown, &root, Some(text)).is_none()
     }
 
     #[test]

@@ -11,6 +11,7 @@ use crate::expand;
 use crate::input::limits::Budget;
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
+use crate::lost_values;
 use crate::references::MAX_REPORTED;
 use crate::typed::scalars;
 
@@ -21,6 +22,7 @@ pub(crate) fn parse(key: &Key, text: &str) -> Result<Value, Invalid> {
     yaml::merge(&mut value, &key.path)?;
     // Only the TLS section of a port causes warnings, and no structured variable has one.
     switches::translate(&mut value, &key.schema, &key.path, &mut Vec::new())?;
+    lost_values::reject(&value, &key.schema, &key.path, text)?;
     scalars::coerce(&mut value, &key.schema);
     Ok(value)
 }

@@ -88,6 +88,8 @@ fn hint(text: &str, at: Option<Position>) -> &'static str {
         " (the line has a no-break space: replace it with a space)"
     } else if value.trim_start().starts_with('*') {
         " (text that begins with * needs quotes)"
+    } else if value.trim_start().starts_with(['@', '%', '`']) {
+        " (text that begins with @, % or ` needs quotes)"
     } else {
         ""
     }

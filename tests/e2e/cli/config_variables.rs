@@ -129,6 +129,65 @@ fn the_rest_of_a_login_or_a_repeated_part_of_a_secret_is_not_shown() {
 }
 
 #[test]
+fn a_secret_in_place_of_a_path_is_not_shown() {
+    for (name, secret) in [
+        ("PIKO_PROXY_TLS_KEY", "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----"),
+        ("PIKO_PROXY_TLS_KEY", "LS0tLS1CRUdJTiBhunter2"),
+        ("PIKO_DYNAMIC_TOKEN_FILE", "eyJhbGciOiJIUzI1NiJ9.e30.hunter2"),
+    ] {
+        let outcome = load("server", &[("PIKO_PROXY_TLS_CERT", "cert.pem"), (name, secret)]);
+        assert_eq!(outcome.code, Some(78), "{outcome:?}");
+        assert!(outcome.stderr.contains("takes the path of a file"), "{outcome:?}");
+        assert!(!outcome.stderr.contains("hunter2"), "{outcome:?}");
+    }
+}
+
+fn check_server(text: &str) -> Outcome {
+    WorkDir::with(&[("server.yaml", text)]).run("config check --kind server server.yaml", &[])
+}
+
+fn with_request_headers(set: &str) -> String {
+    format!("proxy: {{endpoints: {{a: {{headers: {{request: {{set: {set}}}}}}}}}}}")
+}
+
+#[test]
+fn a_value_that_yaml_would_lose_is_refused() {
+    for (text, hint) in [
+        (with_request_headers("{Authorization:Bearer hunter2}"), "a colon needs a space after it"),
+        (with_request_headers("{cache-control: no-cache, hunter2}"), "a value with a comma needs quotes"),
+        (
+            "plugins: [{name: a, path: a.wasm, secrets: {key:hunter2}}]".into(),
+            "a colon needs a space after it",
+        ),
+        (
+            "cluster:\n  secret: !hunter2\n".into(),
+            "cluster.secret: text that begins with ! or & needs quotes",
+        ),
+        (
+            "cluster:\n  secret: &hunter2\n".into(),
+            "cluster.secret: text that begins with ! or & needs quotes",
+        ),
+        ("cluster:\n  secret: @hunter2\n".into(), "text that begins with @, % or ` needs quotes"),
+    ] {
+        let outcome = check_server(&text);
+        assert_eq!(outcome.code, Some(78), "{outcome:?}");
+        assert!(outcome.stderr.contains(hint) && !outcome.stderr.contains("hunter2"), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_value_that_is_left_out_on_purpose_is_accepted() {
+    for text in [
+        with_request_headers("{x-a: b,x-b: }"),
+        with_request_headers(r#"{"x-a":null}"#),
+        format!("cluster:\n  secret: &shared {KEY}\n  previous_secret:\n"),
+    ] {
+        let outcome = check_server(&text);
+        assert_eq!(outcome.code, Some(0), "{outcome:?}");
+    }
+}
+
+#[test]
 fn the_check_reports_an_invalid_variable() {
     let dir = WorkDir::with(&[("agent.yaml", "endpoints: [a/1]\nconnect: {url: 'http://127.0.0.1:1'}")]);
     for (line, code) in [("config check agent.yaml", 0), ("config check --live agent.yaml", 78)] {

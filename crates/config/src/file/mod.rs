@@ -18,7 +18,7 @@ use crate::input::yaml;
 use crate::line_index::{LineIndex, Position};
 use crate::stray_secrets::redact_unknown;
 use crate::typed::{deserialize, scalars};
-use crate::{keys, messages, text};
+use crate::{keys, lost_values, messages, text};
 
 /// State shared by the files of one configuration.
 pub(crate) struct Context {
@@ -94,6 +94,7 @@ impl File {
         })?;
         let mut ignored = removed::take::<T>(&mut root);
         switches::translate(&mut root, &context.schema, "", &mut ignored)
+            .and_then(|()| lost_values::reject(&root, &context.schema, "", &text))
             .map_err(|e| file_error(lines.nearest(&e.key), format!("{}: {}", e.key, e.message)))?;
         scalars::coerce(&mut root, &context.schema);
         let warnings = ignored.iter().map(|(key, why)| format!("{}: {key}: {why}", position(key))).collect();
@@ -106,7 +107,7 @@ impl File {
         let e = deserialize::from_value::<T>(&self.root, None).err()?;
         let key = messages::key_of(&e);
         let redacted = messages::unknown_key(&e)
-            .and_then(|unknown| redact_unknown(&key, &unknown, &self.root, &self.text));
+            .and_then(|unknown| redact_unknown(&key, &unknown, &self.root, Some(&self.text)));
         let message = messages::with_key(redacted.unwrap_or_else(|| messages::invalid::<T>(&e)));
         Some(ConfigError::File {
             path: self.path.clone(),
