@@ -11,11 +11,11 @@ use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::input::limits::Budget;
-use crate::input::yaml;
+use crate::input::{lost_values, yaml};
 use crate::line_index::LineIndex;
 use crate::stray_secrets::{redact_duplicate, redact_unknown};
 use crate::typed::{deserialize, scalars};
-use crate::{keys, lost_values, messages};
+use crate::{keys, messages};
 
 /// Reads values of the type `T`.
 pub struct Fragment<T> {

@@ -28,7 +28,6 @@ mod input;
 mod keys;
 mod line_index;
 mod load;
-mod lost_values;
 mod messages;
 mod migrate;
 mod misspelled;

@@ -1,4 +1,5 @@
 //! Parsing of input files within fixed limits.
 
 pub mod limits;
+pub(crate) mod lost_values;
 pub(crate) mod yaml;
