@@ -13,7 +13,7 @@ use serde_yaml::Value;
 use crate::input::limits::Budget;
 use crate::input::{lost_values, yaml};
 use crate::line_index::LineIndex;
-use crate::stray_secrets::{redact_duplicate, redact_unknown};
+use crate::stray_secrets::{describe_type_error, redact_duplicate};
 use crate::typed::{deserialize, scalars};
 use crate::{keys, messages};
 
@@ -71,12 +71,7 @@ impl<T: DeserializeOwned> Fragment<T> {
             Some(key) => {
                 Err(Invalid::new(key, "names a file, which only a configuration file can; set it there"))
             }
-            None => read.map_err(|error| {
-                let invalid = messages::invalid_in(&self.schema, &error);
-                let redacted = messages::unknown_key(&error)
-                    .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &value, None));
-                redacted.unwrap_or(invalid)
-            }),
+            None => read.map_err(|error| describe_type_error(&error, &self.schema, &value, None)),
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::inline_secrets::{reject_paths_as_secrets, reject_secrets_as_paths};
 use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
 use crate::positions::Positions;
-use crate::stray_secrets::redact_unknown;
+use crate::stray_secrets::describe_type_error;
 use crate::typed::paths::{self, PathSetting};
 use crate::typed::{deserialize, scalars};
 use crate::{messages, misspelled, structured};
@@ -256,10 +256,8 @@ fn set<T: ConfigSpec>(root: &mut Value, key: &Key, setting: &Setting) -> Result<
     let mut alone = Value::Mapping(Mapping::new());
     keys::put(&mut alone, &key.path, value.clone());
     if let Err(e) = deserialize::from_value::<T>(&alone, None) {
-        let invalid = messages::invalid::<T>(&e);
-        let redacted = messages::unknown_key(&e)
-            .and_then(|unknown| redact_unknown(&invalid.key, &unknown, &alone, Some(setting.text())));
-        return Err(with_origin(redacted.unwrap_or(invalid)));
+        let invalid = describe_type_error(&e, &keys::inlined::<T>(), &alone, Some(setting.text()));
+        return Err(with_origin(invalid));
     }
     keys::put(root, &key.path, value);
     Ok(())

@@ -36,17 +36,22 @@ pub(crate) fn duplicate_key(message: &str) -> Option<(&str, &str)> {
 
 /// The key that an error is about. For an unknown key, serde reports the section.
 pub(crate) fn key_of(error: &TypeError) -> String {
-    match unknown_key(error) {
-        Some(unknown) => below(&error.key, &unknown.name),
+    match split_unknown_field(error) {
+        Some((name, _)) => below(&error.key, name),
         None => error.key.clone(),
     }
 }
 
 /// Returns the key, if serde rejected a key rather than its value.
 pub(crate) fn unknown_key(error: &TypeError) -> Option<UnknownKey> {
-    let (name, listed) = error.message.strip_prefix("unknown field `")?.split_once('`')?;
+    let (name, listed) = split_unknown_field(error)?;
     let has_suggestion = suggestion(name, &listed_names(listed)).is_some();
     Some(UnknownKey { name: name.to_owned(), has_suggestion })
+}
+
+/// Splits serde's message about an unknown key into the name and the rest, which lists the known keys.
+fn split_unknown_field(error: &TypeError) -> Option<(&str, &str)> {
+    error.message.strip_prefix("unknown field `")?.split_once('`')
 }
 
 /// An error as `KEY: MESSAGE`. An error about the whole document has no key.
@@ -60,9 +65,10 @@ pub(crate) fn invalid<T: ConfigSpec>(error: &TypeError) -> Invalid {
 }
 
 /// Like [`invalid`], for the type that has this schema.
-pub(crate) fn invalid_in(schema: &Json, TypeError { key, message }: &TypeError) -> Invalid {
+pub(crate) fn invalid_in(schema: &Json, error: &TypeError) -> Invalid {
+    let TypeError { key, message } = error;
     let quoted = |start: &str| message.strip_prefix(start)?.split_once('`');
-    if let Some((unknown, known)) = quoted("unknown field `") {
+    if let Some((unknown, known)) = split_unknown_field(error) {
         return Invalid::new(below(key, unknown), format!("unknown key; {}", nearest(unknown, known)));
     }
     if let Some((unknown, known)) = quoted("unknown variant `") {

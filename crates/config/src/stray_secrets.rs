@@ -3,17 +3,31 @@
 //! In `{secret: a,b}`, the key `b` is the rest of the secret, and in `{secret=a}` the key holds all of it.
 
 use piko_units::Invalid;
+use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::inline_secrets::holds_secret;
 use crate::keys::{self, below};
-use crate::messages::UnknownKey;
+use crate::messages::{self, UnknownKey};
+use crate::typed::deserialize::TypeError;
 
 const QUOTE_HINT: &str = "inside {…}, a value with a comma needs quotes";
 /// The problem of a mapping with an entry that is only a key.
 pub(crate) const NO_VALUE: &str = "has a key without a value; a colon needs a space after it, and inside {…}, a value with a comma needs quotes";
 /// The characters that people write between a key and its value.
 const SEPARATORS: [char; 4] = [':', '=', ' ', '\t'];
+
+/// Rewrites a type error in `root` for users, without naming a key that may be part of a secret.
+pub(crate) fn describe_type_error(
+    error: &TypeError,
+    schema: &Json,
+    root: &Value,
+    text: Option<&str>,
+) -> Invalid {
+    let invalid = messages::invalid_in(schema, error);
+    let Some(unknown) = messages::unknown_key(error) else { return invalid };
+    redact_unknown(&invalid.key, &unknown, root, text).unwrap_or(invalid)
+}
 
 /// Returns another error for an unknown key, if its name may be part of a secret.
 ///

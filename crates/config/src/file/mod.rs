@@ -16,7 +16,7 @@ use crate::foreign::Tool;
 use crate::input::limits::Budget;
 use crate::input::{lost_values, yaml};
 use crate::line_index::{LineIndex, Position};
-use crate::stray_secrets::redact_unknown;
+use crate::stray_secrets::describe_type_error;
 use crate::typed::{deserialize, scalars};
 use crate::{keys, messages, text};
 
@@ -106,13 +106,11 @@ impl File {
     pub(crate) fn first_type_error<T: ConfigSpec>(&self) -> Option<ConfigError> {
         let e = deserialize::from_value::<T>(&self.root, None).err()?;
         let key = messages::key_of(&e);
-        let redacted = messages::unknown_key(&e)
-            .and_then(|unknown| redact_unknown(&key, &unknown, &self.root, Some(&self.text)));
-        let message = messages::with_key(redacted.unwrap_or_else(|| messages::invalid::<T>(&e)));
+        let invalid = describe_type_error(&e, &keys::inlined::<T>(), &self.root, Some(&self.text));
         Some(ConfigError::File {
             path: self.path.clone(),
             at: self.position_of_type_error::<T>(&key),
-            message,
+            message: messages::with_key(invalid),
         })
     }
 
