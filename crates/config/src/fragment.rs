@@ -12,8 +12,7 @@ use serde_yaml::Value;
 
 use crate::input::limits::Budget;
 use crate::input::{lost_values, yaml};
-use crate::line_index::LineIndex;
-use crate::stray_secrets::{describe_type_error, redact_duplicate};
+use crate::stray_secrets::{DuplicateKey, describe_type_error};
 use crate::typed::{deserialize, scalars};
 use crate::{keys, messages};
 
@@ -81,10 +80,9 @@ fn describe(error: yaml::Error, text: &str) -> String {
         yaml::Error::Syntax(error) => (messages::without_location(&error), yaml::position_of(&error)),
         yaml::Error::Limit(limit, at) => (limit.to_string(), at),
     };
-    if let Some((section, name)) = messages::duplicate_key(&message) {
-        // The parser only reports where the mapping begins.
-        at = LineIndex::of(text).duplicate(&keys::below(section, name)).or(at);
-        if let Some(redacted) = redact_duplicate(section, name, text) {
+    if let Some(duplicate) = DuplicateKey::of(&message, text) {
+        at = duplicate.position.or(at);
+        if let Some(redacted) = duplicate.redacted {
             message = messages::with_key(redacted);
         }
     }

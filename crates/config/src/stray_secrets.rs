@@ -8,6 +8,7 @@ use serde_yaml::Value;
 
 use crate::inline_secrets::holds_secret;
 use crate::keys::{self, below};
+use crate::line_index::{LineIndex, Position};
 use crate::messages::{self, UnknownKey};
 use crate::typed::deserialize::TypeError;
 
@@ -16,6 +17,25 @@ const QUOTE_HINT: &str = "inside {…}, a value with a comma needs quotes";
 pub(crate) const NO_VALUE: &str = "has a key without a value; a colon needs a space after it, and inside {…}, a value with a comma needs quotes";
 /// The characters that people write between a key and its value.
 const SEPARATORS: [char; 4] = [':', '=', ' ', '\t'];
+
+/// A key that a mapping has twice.
+pub(crate) struct DuplicateKey {
+    pub(crate) key: String,
+    /// The position of the second one, if it starts a line. The parser only reports where the mapping begins.
+    pub(crate) position: Option<Position>,
+    /// The error to report if the name may be part of a secret.
+    pub(crate) redacted: Option<Invalid>,
+}
+
+impl DuplicateKey {
+    /// Returns the key, if the parser's `message` about `text` reports one.
+    pub(crate) fn of(message: &str, text: &str) -> Option<DuplicateKey> {
+        let (section, name) = messages::duplicate_key(message)?;
+        let key = below(section, name);
+        let position = LineIndex::of(text).duplicate(&key);
+        Some(DuplicateKey { key, position, redacted: redact_duplicate(section, name, text) })
+    }
+}
 
 /// Rewrites a type error in `root` for users, without naming a key that may be part of a secret.
 pub(crate) fn describe_type_error(
@@ -66,7 +86,7 @@ pub(crate) fn redact_unknown(
 /// Returns another error for a key that `text` has twice, if its name may be part of a secret.
 ///
 /// Such a text has no tree, so the name is shown only if the text has it where people write keys.
-pub(crate) fn redact_duplicate(section: &str, name: &str, text: &str) -> Option<Invalid> {
+fn redact_duplicate(section: &str, name: &str, text: &str) -> Option<Invalid> {
     for (at, _) in text.match_indices(name) {
         let starts_entry = at == 0 || text[..at].ends_with([' ', '\n', '{', '"', '\'']);
         let after = text[at + name.len()..].trim_start_matches(['"', '\'', ' ']);

@@ -3,16 +3,16 @@
 use std::io;
 use std::path::Path;
 
+use piko_units::Invalid;
 use piko_units::file::read_text_limited;
 use serde_yaml::Value;
 
 use crate::error::ConfigError;
 use crate::input::limits::{Budget, Exceeded, MAX_BYTES};
 use crate::input::yaml;
-use crate::keys::below;
 use crate::line_index::{LineIndex, Position};
-use crate::messages::{duplicate_key, with_key, without_location};
-use crate::stray_secrets::redact_duplicate;
+use crate::messages::{with_key, without_location};
+use crate::stray_secrets::DuplicateKey;
 
 /// Reads a YAML file within the input limits, merge keys expanded.
 ///
@@ -43,14 +43,11 @@ pub fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, Con
         yaml::Error::Syntax(e) => {
             let message = without_location(&e);
             let at = yaml::position_of(&e);
-            if let Some((section, name)) = duplicate_key(&message) {
-                if let Some(redacted) = redact_duplicate(section, name, text) {
-                    return file_error(at, with_key(redacted));
-                }
-                let key = below(section, name);
-                // The parser only reports where the mapping begins.
-                let at = LineIndex::of(text).duplicate(&key).or(at);
-                return file_error(at, format!("{key}: is written twice; remove one of the two"));
+            if let Some(duplicate) = DuplicateKey::of(&message, text) {
+                let problem = duplicate.redacted.unwrap_or_else(|| {
+                    Invalid::new(duplicate.key, "is written twice; remove one of the two")
+                });
+                return file_error(duplicate.position.or(at), with_key(problem));
             }
             let at = no_break_space(text, at).or(at);
             let mut message = format!("not valid YAML: {message}{}", hint(text, at));
