@@ -330,14 +330,18 @@ async fn held_request_is_dropped_if_its_client_leaves_but_not_if_it_half_closes(
     panic!("the service got the request of a client that had left, after every restart");
 }
 
+/// Connects to a restarted node, sends a POST after `idle`, closes at once, and expects the service to get it.
+///
 /// A busy machine may delay the close, so the restart is repeated until it has not.
-#[tokio::test]
-async fn held_request_runs_if_its_client_never_waited_for_the_response() {
+async fn assert_abandoned_request_runs(idle: Duration) {
     let mut deployment = Deployment::start(true).await;
     for _ in 0..10 {
         restart(&mut deployment.node).await;
         let served_before = deployment.service.served();
-        drop(send_raw(&deployment.node, &post("close")).await);
+        let mut client = TcpStream::connect(deployment.node.proxy).await.unwrap();
+        tokio::time::sleep(idle).await;
+        client.write_all(&post("close")).await.unwrap();
+        drop(client);
         // This request is held just as long, and leaves the first one time to arrive.
         assert_eq!(get(deployment.node.proxy, "/slow/1000", &[ENDPOINT]).await.unwrap().status, 200);
         if deployment.service.served() == served_before + 2 {
@@ -347,24 +351,14 @@ async fn held_request_runs_if_its_client_never_waited_for_the_response() {
     panic!("the request was lost, after every restart");
 }
 
-/// A busy machine may delay the close, so the restart is repeated until it has not.
+#[tokio::test]
+async fn held_request_runs_if_its_client_never_waited_for_the_response() {
+    assert_abandoned_request_runs(Duration::ZERO).await;
+}
+
 #[tokio::test]
 async fn held_request_runs_if_its_client_connected_early_and_never_waited_for_the_response() {
-    let mut deployment = Deployment::start(true).await;
-    for _ in 0..10 {
-        restart(&mut deployment.node).await;
-        let served_before = deployment.service.served();
-        let mut early = TcpStream::connect(deployment.node.proxy).await.unwrap();
-        tokio::time::sleep(Duration::from_millis(300)).await;
-        early.write_all(&post("close")).await.unwrap();
-        drop(early);
-        // This request is held just as long, and leaves the first one time to arrive.
-        assert_eq!(get(deployment.node.proxy, "/slow/1000", &[ENDPOINT]).await.unwrap().status, 200);
-        if deployment.service.served() == served_before + 2 {
-            return;
-        }
-    }
-    panic!("the request was lost, after every restart");
+    assert_abandoned_request_runs(Duration::from_millis(300)).await;
 }
 
 /// A busy machine may reload only after the hold, so the start is repeated until it has not.
