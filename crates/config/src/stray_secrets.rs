@@ -7,6 +7,7 @@ use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::inline_secrets::holds_secret;
+use crate::input::written_keys::{Placement, WrittenKeys};
 use crate::keys::{self, below};
 use crate::line_index::{LineIndex, Position};
 use crate::messages::{self, UnknownKey};
@@ -63,8 +64,9 @@ pub(crate) fn redact_unknown(
     if let Some((secret_key, problem)) = joined_secret(name) {
         return Some(Invalid::new(below(section, secret_key), problem));
     }
+    let written_keys = text.map(WrittenKeys::of);
     // No value reaches into a key that starts a line of its own.
-    if text.is_some_and(|text| starts_line(name, text)) {
+    if written_keys.as_ref().is_some_and(|written| written.placement(name) == Some(Placement::LineStart)) {
         return None;
     }
     let mapping = if section.is_empty() { root } else { keys::find(root, section).unwrap_or(&Value::Null) };
@@ -76,7 +78,8 @@ pub(crate) fn redact_unknown(
     if !has_value && (is_beside_secret || !(is_typo || is_empty_setting)) {
         return Some(Invalid::new(section, NO_VALUE));
     }
-    if is_beside_secret && !is_typo && !looks_like_key(name) {
+    let is_plain_key = looks_like_key(name) && written_keys.is_none_or(|written| written.is_apart(name));
+    if is_beside_secret && !is_typo && !is_plain_key {
         let problem = format!("has an unknown key, which may be the rest of a secret; {QUOTE_HINT}");
         return Some(Invalid::new(section, problem));
     }
@@ -87,12 +90,8 @@ pub(crate) fn redact_unknown(
 ///
 /// Such a text has no tree, so the name is shown only if the text has it where people write keys.
 fn redact_duplicate(section: &str, name: &str, text: &str) -> Option<Invalid> {
-    for (at, _) in text.match_indices(name) {
-        let starts_entry = at == 0 || text[..at].ends_with([' ', '\n', '{', '"', '\'']);
-        let after = text[at + name.len()..].trim_start_matches(['"', '\'', ' ']);
-        if starts_entry && after.starts_with(':') {
-            return None;
-        }
+    if WrittenKeys::of(text).is_apart(name) {
+        return None;
     }
     Some(Invalid::new(section, format!("has a key that is written twice; {QUOTE_HINT}")))
 }
@@ -107,16 +106,6 @@ fn joined_secret(name: &str) -> Option<(&str, &'static str)> {
         return Some((key, "needs a space after its colon"));
     }
     Some((key, "needs a colon and a space before its value"))
-}
-
-/// Whether a line of `text` starts with this key and its colon, as in YAML's block style.
-fn starts_line(name: &str, text: &str) -> bool {
-    text.lines().any(|line| {
-        let entry = line.trim_start_matches([' ', '-', '"', '\'']);
-        entry
-            .strip_prefix(name)
-            .is_some_and(|rest| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':'))
-    })
 }
 
 /// Whether a mapping has a secret, or a URL, which can contain one.
@@ -156,6 +145,13 @@ mod tests {
             ("Zz9", "auth:\n  secret: a\n  'Zz9':"),
         ] {
             assert!(is_named(name, false, text), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_word_directly_after_a_secret_is_not_named() {
+        for text in ["auth: {secret: a,word: b}", "auth: {secret: a,&anchor word: b}"] {
+            assert!(!is_named("word", false, text), "{text}");
         }
     }
 

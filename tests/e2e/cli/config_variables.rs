@@ -167,6 +167,8 @@ fn a_value_that_yaml_would_lose_is_refused() {
             "cluster:\n  secret: &hunter2\n".into(),
             "cluster.secret: text that begins with ! or & needs quotes",
         ),
+        ("cluster:\n  secret:  &hunter2\n".into(), "text that begins with ! or & needs quotes"),
+        ("cluster:\n  'secret': &hunter2\n".into(), "text that begins with ! or & needs quotes"),
         ("cluster:\n  secret: @hunter2\n".into(), "text that begins with @, % or ` needs quotes"),
     ] {
         let outcome = check_server(&text);

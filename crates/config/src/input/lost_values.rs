@@ -3,29 +3,34 @@
 //! `{cache-control: no-cache, no-store}` has the key `no-store`, and `secret: !abc` has a tag and no secret.
 
 use std::cell::OnceCell;
-use std::collections::HashSet;
 
 use piko_units::Invalid;
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
+use super::written_keys::WrittenKeys;
 use crate::inline_secrets::holds_secret;
 use crate::keys::{self, below};
 use crate::stray_secrets::NO_VALUE;
 
 /// Rejects the first such slip in `value`, which is at `path` and was parsed from `text`. The error quotes no value.
 pub(crate) fn reject(value: &Value, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
-    let source = Source { text, keys_with_colon: OnceCell::new() };
+    let source = Source { text, written_keys: OnceCell::new() };
     source.check(value, schema, path)
 }
 
 /// The text of a tree, which tells `{a}` from `{a: }` and `&a` from nothing.
 struct Source<'t> {
     text: &'t str,
-    keys_with_colon: OnceCell<HashSet<&'t str>>,
+    written_keys: OnceCell<WrittenKeys<'t>>,
 }
 
-impl Source<'_> {
+impl<'t> Source<'t> {
+    /// Indexes the text on first use, since most texts have no empty entry.
+    fn written_keys(&self) -> &WrittenKeys<'t> {
+        self.written_keys.get_or_init(|| WrittenKeys::of(self.text))
+    }
+
     fn check(&self, value: &Value, schema: &Json, path: &str) -> Result<(), Invalid> {
         // Without a schema, the value is free-form, like a plugin's configuration.
         if !schema.is_object() {
@@ -49,7 +54,7 @@ impl Source<'_> {
     fn check_empty_entry(&self, name: &str, entry: &Value, schema: &Json, path: &str) -> Result<(), Invalid> {
         if schema["properties"][name].is_object() {
             let is_tag = matches!(entry, Value::Tagged(_));
-            if holds_secret(name) && (is_tag || self.has_only_anchor(name)) {
+            if holds_secret(name) && (is_tag || self.written_keys().has_only_anchor(name)) {
                 return Err(Invalid::new(below(path, name), "text that begins with ! or & needs quotes"));
             }
             return Ok(());
@@ -59,28 +64,10 @@ impl Source<'_> {
         if !entry_schema.is_object() {
             return Ok(());
         }
-        if name.contains(':') || (keys::takes(entry_schema, "string") && !self.has_colon_after(name)) {
+        let has_colon = self.written_keys().placement(name).is_some();
+        if name.contains(':') || (keys::takes(entry_schema, "string") && !has_colon) {
             return Err(Invalid::new(path, NO_VALUE));
         }
         Ok(())
-    }
-
-    /// Whether the text has this key with one word as its value, which starts with `&`.
-    fn has_only_anchor(&self, name: &str) -> bool {
-        self.text.split(&format!("{name}: &")).skip(1).any(|rest| {
-            let value = rest.split([',', '}', '#', '\n']).next().unwrap_or_default();
-            !value.trim_end().contains(' ')
-        })
-    }
-
-    fn has_colon_after(&self, name: &str) -> bool {
-        let all = self.keys_with_colon.get_or_init(|| {
-            let mut pieces = self.text.split(':');
-            // No colon follows the last piece.
-            pieces.next_back();
-            let entries = pieces.filter_map(|piece| piece.rsplit([',', '{', '\n']).next());
-            entries.map(|entry| entry.trim_matches([' ', '\t', '-', '"', '\''])).collect()
-        });
-        all.contains(name)
     }
 }

@@ -2,4 +2,5 @@
 
 pub mod limits;
 pub(crate) mod lost_values;
+pub(crate) mod written_keys;
 pub(crate) mod yaml;
