@@ -37,12 +37,17 @@ impl<T: DeserializeOwned> Fragment<T> {
         let text = str::from_utf8(text).map_err(|_| "is not UTF-8 text")?.trim_start_matches('\u{FEFF}');
         let mut value = match yaml::parse_json(text, &Budget::default()) {
             Some(parsed) => parsed.map_err(|limit| limit.to_string())?,
-            None => yaml::parse(text, &Budget::default()).map_err(|error| describe(error, text))?,
+            None => self.parse_yaml(text)?,
         };
         yaml::merge(&mut value, "").map_err(messages::with_key)?;
-        lost_values::reject(&value, &self.schema, "", text).map_err(messages::with_key)?;
         scalars::coerce(&mut value, &self.schema);
         serde_json::to_value(value).map_err(|e| e.to_string())
+    }
+
+    fn parse_yaml(&self, text: &str) -> Result<Value, String> {
+        let value = yaml::parse(text, &Budget::default()).map_err(|error| describe(error, text))?;
+        lost_values::reject(&value, &self.schema, "", text).map_err(messages::with_key)?;
+        Ok(value)
     }
 
     /// Checks the types of a value from [`Fragment::parse`].

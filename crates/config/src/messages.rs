@@ -138,6 +138,7 @@ fn describe_actual(actual: &str) -> String {
         "unit" => "nothing".to_owned(),
         "sequence" => "a list".to_owned(),
         "map" => "keys and values".to_owned(),
+        "enum" => "a tag; text that begins with ! needs quotes".to_owned(),
         _ => actual.to_owned(),
     }
 }

@@ -7,7 +7,7 @@ use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::inline_secrets::holds_secret;
-use crate::input::written_keys::{Placement, WrittenKeys};
+use crate::input::placement::Placement;
 use crate::keys::{self, below};
 use crate::line_index::{LineIndex, Position};
 use crate::messages::{self, UnknownKey};
@@ -64,9 +64,9 @@ pub(crate) fn redact_unknown(
     if let Some((secret_key, problem)) = joined_secret(name) {
         return Some(Invalid::new(below(section, secret_key), problem));
     }
-    let written_keys = text.map(WrittenKeys::of);
+    let placement = text.map(|text| Placement::of(name, text));
     // No value reaches into a key that starts a line of its own.
-    if written_keys.as_ref().is_some_and(|written| written.placement(name) == Some(Placement::LineStart)) {
+    if placement == Some(Placement::LineStart) {
         return None;
     }
     let mapping = if section.is_empty() { root } else { keys::find(root, section).unwrap_or(&Value::Null) };
@@ -78,7 +78,7 @@ pub(crate) fn redact_unknown(
     if !has_value && (is_beside_secret || !(is_typo || is_empty_setting)) {
         return Some(Invalid::new(section, NO_VALUE));
     }
-    let is_plain_key = looks_like_key(name) && written_keys.is_none_or(|written| written.is_apart(name));
+    let is_plain_key = looks_like_key(name) && placement != Some(Placement::Unclear);
     if is_beside_secret && !is_typo && !is_plain_key {
         let problem = format!("has an unknown key, which may be the rest of a secret; {QUOTE_HINT}");
         return Some(Invalid::new(section, problem));
@@ -90,7 +90,7 @@ pub(crate) fn redact_unknown(
 ///
 /// Such a text has no tree, so the name is shown only if the text has it where people write keys.
 fn redact_duplicate(section: &str, name: &str, text: &str) -> Option<Invalid> {
-    if WrittenKeys::of(text).is_apart(name) {
+    if Placement::of(name, text) != Placement::Unclear {
         return None;
     }
     Some(Invalid::new(section, format!("has a key that is written twice; {QUOTE_HINT}")))

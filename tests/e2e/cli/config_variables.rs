@@ -169,6 +169,20 @@ fn a_value_that_yaml_would_lose_is_refused() {
         ),
         ("cluster:\n  secret:  &hunter2\n".into(), "text that begins with ! or & needs quotes"),
         ("cluster:\n  'secret': &hunter2\n".into(), "text that begins with ! or & needs quotes"),
+        ("cluster:\r  secret: &hunter2\r  node_id: a\r".into(), "text that begins with ! or & needs quotes"),
+        (
+            "# Zürich 😀\nproxy:\n  auth:\n    hmac_secret_key: !!hunter2\n".into(),
+            "4:5: proxy.auth.hmac_secret_key: text that",
+        ),
+        ("auth:\n  token_hmac_secret_key: !!hunter2\n".into(), "text that begins with ! or & needs quotes"),
+        (
+            "plugins: [{name: a, path: a.wasm, config: {key: !!hunter2 }}]".into(),
+            "plugins[0].config.key: text that",
+        ),
+        ("cluster:\n  secret: !pass hunter2\n".into(), "text that begins with ! needs quotes"),
+        (with_request_headers("{x-key: &hunter2 }"), "text that begins with ! or & needs quotes"),
+        (with_request_headers("{vary: accept, proxy}"), "a value with a comma needs quotes"),
+        (with_request_headers("{<<: [{vary: accept, hunter2}]}"), "a value with a comma needs quotes"),
         ("cluster:\n  secret: @hunter2\n".into(), "text that begins with @, % or ` needs quotes"),
     ] {
         let outcome = check_server(&text);
@@ -182,6 +196,8 @@ fn a_value_that_is_left_out_on_purpose_is_accepted() {
     for text in [
         with_request_headers("{x-a: b,x-b: }"),
         with_request_headers(r#"{"x-a":null}"#),
+        with_request_headers("{&name x-a: , x-b: &empty '', x-c: !!str , x-d: *empty}"),
+        "cluster:\n  secret:  # The old line was, secret: &old\n".into(),
         format!("cluster:\n  secret: &shared {KEY}\n  previous_secret:\n"),
     ] {
         let outcome = check_server(&text);

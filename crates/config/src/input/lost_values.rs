@@ -2,72 +2,92 @@
 //!
 //! `{cache-control: no-cache, no-store}` has the key `no-store`, and `secret: !abc` has a tag and no secret.
 
-use std::cell::OnceCell;
-
 use piko_units::Invalid;
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
-use super::written_keys::WrittenKeys;
+use super::outline::{Name, Outline};
+use super::yaml::MERGE;
 use crate::inline_secrets::holds_secret;
 use crate::keys::{self, below};
+use crate::messages::without_location;
 use crate::stray_secrets::NO_VALUE;
 
-/// Rejects the first such slip in `value`, which is at `path` and was parsed from `text`. The error quotes no value.
+/// YAML's tag for text, which on its own states that the text is empty.
+const TEXT_TAG: &str = "!!str";
+
+/// Rejects the first such slip in `value`, which is at `path`. The error quotes no value.
+///
+/// `value` must have been parsed from `text`, which shows that the text is within the input limits.
 pub(crate) fn reject(value: &Value, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
-    let source = Source { text, written_keys: OnceCell::new() };
-    source.check(value, schema, path)
+    // Most texts have no empty entry, and need not be parsed again.
+    if !has_empty_entry(value) {
+        return Ok(());
+    }
+    let outline = serde_yaml::from_str(text).map_err(|e| Invalid::new(path, without_location(&e)))?;
+    check(&outline, schema, path, text)
 }
 
-/// The text of a tree, which tells `{a}` from `{a: }` and `&a` from nothing.
-struct Source<'t> {
-    text: &'t str,
-    written_keys: OnceCell<WrittenKeys<'t>>,
+fn has_empty_entry(value: &Value) -> bool {
+    if let Some(items) = value.as_sequence() {
+        return items.iter().any(has_empty_entry);
+    }
+    let Some(entries) = value.as_mapping() else { return false };
+    entries.values().any(|entry| entry.is_null() || entry.as_str() == Some("") || has_empty_entry(entry))
 }
 
-impl<'t> Source<'t> {
-    /// Indexes the text on first use, since most texts have no empty entry.
-    fn written_keys(&self) -> &WrittenKeys<'t> {
-        self.written_keys.get_or_init(|| WrittenKeys::of(self.text))
-    }
-
-    fn check(&self, value: &Value, schema: &Json, path: &str) -> Result<(), Invalid> {
-        // Without a schema, the value is free-form, like a plugin's configuration.
-        if !schema.is_object() {
-            return Ok(());
-        }
-        for (index, item) in value.as_sequence().into_iter().flatten().enumerate() {
-            self.check(item, &schema["items"], &format!("{path}[{index}]"))?;
-        }
-        for (name, entry) in value.as_mapping().into_iter().flatten() {
-            let name = name.as_str().unwrap_or_default();
-            if entry.is_mapping() || entry.is_sequence() {
-                self.check(entry, keys::field(schema, name), &below(path, name))?;
-            } else if entry.is_null() {
-                self.check_empty_entry(name, entry, schema, path)?;
+fn check(outline: &Outline, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
+    match outline {
+        Outline::Empty | Outline::Scalar => {}
+        Outline::Sequence(items) => {
+            for (index, item) in items.iter().enumerate() {
+                check(item, &schema["items"], &format!("{path}[{index}]"), text)?;
             }
         }
-        Ok(())
+        Outline::Mapping(entries) => {
+            for (name, entry) in entries {
+                check_entry(name, entry, schema, path, text)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks an entry of the mapping at `path`, which has this schema.
+fn check_entry(name: &Name, entry: &Outline, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
+    match (name.as_str(), entry) {
+        (MERGE, Outline::Sequence(merged)) => {
+            merged.iter().try_for_each(|one| check(one, schema, path, text))
+        }
+        (MERGE, merged) => check(merged, schema, path, text),
+        (key, Outline::Empty) => check_empty_entry(key, name.rest_of(text).unwrap_or(":"), schema, path),
+        (key, _) => check(entry, keys::field(schema, key), &below(path, key), text),
+    }
+}
+
+/// Checks an entry without a value. `rest` is the text that follows its name.
+fn check_empty_entry(name: &str, rest: &str, schema: &Json, path: &str) -> Result<(), Invalid> {
+    // A section has no such schema. Its unknown keys are reported later, together with the known ones.
+    let entry_schema = &schema["additionalProperties"];
+    let is_map_entry = entry_schema.is_object() && !schema["properties"][name].is_object();
+    let is_text_entry = is_map_entry && keys::takes(entry_schema, "string");
+    let after_colon = rest.trim_start().strip_prefix(':');
+    if (is_map_entry && name.contains(':')) || (is_text_entry && after_colon.is_none()) {
+        return Err(Invalid::new(path, NO_VALUE));
     }
 
-    /// Checks an entry without a value in the mapping at `path`, which has this schema.
-    fn check_empty_entry(&self, name: &str, entry: &Value, schema: &Json, path: &str) -> Result<(), Invalid> {
-        if schema["properties"][name].is_object() {
-            let is_tag = matches!(entry, Value::Tagged(_));
-            if holds_secret(name) && (is_tag || self.written_keys().has_only_anchor(name)) {
-                return Err(Invalid::new(below(path, name), "text that begins with ! or & needs quotes"));
-            }
-            return Ok(());
-        }
-        // An unknown key of a section is reported together with the known ones.
-        let entry_schema = &schema["additionalProperties"];
-        if !entry_schema.is_object() {
-            return Ok(());
-        }
-        let has_colon = self.written_keys().placement(name).is_some();
-        if name.contains(':') || (keys::takes(entry_schema, "string") && !has_colon) {
-            return Err(Invalid::new(path, NO_VALUE));
-        }
-        Ok(())
+    let Some(word) = after_colon.and_then(lone_word) else { return Ok(()) };
+    let is_tag = word.starts_with('!') && word != TEXT_TAG;
+    // A section keeps its anchor when all of its keys are commented out.
+    let is_anchor = word.starts_with('&') && (is_text_entry || holds_secret(name));
+    if is_tag || is_anchor {
+        return Err(Invalid::new(below(path, name), "text that begins with ! or & needs quotes"));
     }
+    Ok(())
+}
+
+/// The value at the start of `text`, if it is written as one word.
+fn lone_word(text: &str) -> Option<&str> {
+    let value = text.split([',', '}', '#', '\r', '\n']).next()?.trim();
+    if value.contains([' ', '\t']) { None } else { Some(value) }
 }

@@ -2,5 +2,6 @@
 
 pub mod limits;
 pub(crate) mod lost_values;
-pub(crate) mod written_keys;
+mod outline;
+pub(crate) mod placement;
 pub(crate) mod yaml;

@@ -18,7 +18,7 @@ use crate::line_index::Position;
 const LITERAL: &str = "piko-literal";
 
 /// The merge key: `<<: *web` adds the entries of `&web`; entries beside it win.
-const MERGE: &str = "<<";
+pub(super) const MERGE: &str = "<<";
 
 /// The reason a text was not parsed.
 #[derive(Debug)]
