@@ -192,12 +192,28 @@ fn a_value_that_yaml_would_lose_is_refused() {
 }
 
 #[test]
+fn a_key_that_yaml_reads_as_empty_does_not_open_the_port() {
+    for value in
+        ["|#hunter2", ">-#hunter2", "''#hunter2", "\n      !!hunter2", "# A comment\n      &a !!hunter2"]
+    {
+        let outcome = check_server(&format!("proxy:\n  auth:\n    hmac_secret_key: {value}\n"));
+        assert_eq!(outcome.code, Some(78), "{outcome:?}");
+        assert!(
+            outcome.stderr.contains("needs quotes") && !outcome.stderr.contains("hunter2"),
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
 fn a_value_that_is_left_out_on_purpose_is_accepted() {
     for text in [
         with_request_headers("{x-a: b,x-b: }"),
         with_request_headers(r#"{"x-a":null}"#),
         with_request_headers("{&name x-a: , x-b: &empty '', x-c: !!str , x-d: *empty}"),
         "cluster:\n  secret:  # The old line was, secret: &old\n".into(),
+        "proxy:\n  auth:\n    issuer: '' #1\n    audience: |\n    hmac_secret_key: \"\"\n".into(),
+        with_request_headers(r##"{"x-a":"","x-b":"#1"}"##),
         format!("cluster:\n  secret: &shared {KEY}\n  previous_secret:\n"),
     ] {
         let outcome = check_server(&text);

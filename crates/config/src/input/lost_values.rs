@@ -15,6 +15,7 @@ use crate::stray_secrets::NO_VALUE;
 
 /// YAML's tag for text, which on its own states that the text is empty.
 const TEXT_TAG: &str = "!!str";
+const TAG_OR_ANCHOR: &str = "text that begins with ! or & needs quotes";
 
 /// Rejects the first such slip in `value`, which is at `path`. The error quotes no value.
 ///
@@ -38,7 +39,7 @@ fn has_empty_entry(value: &Value) -> bool {
 
 fn check(outline: &Outline, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
     match outline {
-        Outline::Empty | Outline::Scalar => {}
+        Outline::Null | Outline::EmptyText | Outline::Scalar => {}
         Outline::Sequence(items) => {
             for (index, item) in items.iter().enumerate() {
                 check(item, &schema["items"], &format!("{path}[{index}]"), text)?;
@@ -55,18 +56,20 @@ fn check(outline: &Outline, schema: &Json, path: &str, text: &str) -> Result<(),
 
 /// Checks an entry of the mapping at `path`, which has this schema.
 fn check_entry(name: &Name, entry: &Outline, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
+    let rest = name.rest_of(text).unwrap_or(":");
     match (name.as_str(), entry) {
         (MERGE, Outline::Sequence(merged)) => {
             merged.iter().try_for_each(|one| check(one, schema, path, text))
         }
         (MERGE, merged) => check(merged, schema, path, text),
-        (key, Outline::Empty) => check_empty_entry(key, name.rest_of(text).unwrap_or(":"), schema, path),
+        (key, Outline::Null) => check_null(key, rest, schema, path),
+        (key, Outline::EmptyText) => check_empty_text(&below(path, key), rest),
         (key, _) => check(entry, keys::field(schema, key), &below(path, key), text),
     }
 }
 
 /// Checks an entry without a value. `rest` is the text that follows its name.
-fn check_empty_entry(name: &str, rest: &str, schema: &Json, path: &str) -> Result<(), Invalid> {
+fn check_null(name: &str, rest: &str, schema: &Json, path: &str) -> Result<(), Invalid> {
     // A section has no such schema. Its unknown keys are reported later, together with the known ones.
     let entry_schema = &schema["additionalProperties"];
     let is_map_entry = entry_schema.is_object() && !schema["properties"][name].is_object();
@@ -77,17 +80,43 @@ fn check_empty_entry(name: &str, rest: &str, schema: &Json, path: &str) -> Resul
     }
 
     let Some(word) = after_colon.and_then(lone_word) else { return Ok(()) };
-    let is_tag = word.starts_with('!') && word != TEXT_TAG;
     // A section keeps its anchor when all of its keys are commented out.
     let is_anchor = word.starts_with('&') && (is_text_entry || holds_secret(name));
-    if is_tag || is_anchor {
-        return Err(Invalid::new(below(path, name), "text that begins with ! or & needs quotes"));
+    if is_anchor || word.starts_with('!') {
+        return Err(Invalid::new(below(path, name), TAG_OR_ANCHOR));
     }
     Ok(())
 }
 
-/// The value at the start of `text`, if it is written as one word.
+/// Checks that a text is empty on purpose, since an empty key leaves a port open. `rest` follows the name of `key`.
+fn check_empty_text(key: &str, rest: &str) -> Result<(), Invalid> {
+    let word = first_word_of_value(rest).unwrap_or_default();
+    if word.starts_with('!') && word != TEXT_TAG {
+        return Err(Invalid::new(key, TAG_OR_ANCHOR));
+    }
+    // The parser reads `|#abc` as an empty block with a comment.
+    if word.contains('#') {
+        return Err(Invalid::new(key, "text that begins with a symbol needs quotes"));
+    }
+    Ok(())
+}
+
+/// The value at the start of `text`, if it is written as one word on that line.
 fn lone_word(text: &str) -> Option<&str> {
     let value = text.split([',', '}', '#', '\r', '\n']).next()?.trim();
     if value.contains([' ', '\t']) { None } else { Some(value) }
+}
+
+/// The first word after a key's name that is not its colon, an anchor or a comment. It may be on a later line.
+fn first_word_of_value(mut rest: &str) -> Option<&str> {
+    loop {
+        rest = rest.trim_start_matches([':', ' ', '\t', '\r', '\n']);
+        if rest.starts_with('#') {
+            (_, rest) = rest.split_once(['\r', '\n'])?;
+        } else if rest.starts_with('&') {
+            (_, rest) = rest.split_once(char::is_whitespace)?;
+        } else {
+            return rest.split([' ', '\t', '\r', '\n', ',', '}', ']']).next();
+        }
+    }
 }

@@ -8,8 +8,8 @@ use serde::de::{Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, Vari
 
 /// The shape of a value. Aliases are expanded, but merge keys are not.
 pub(super) enum Outline<'t> {
-    /// Null, or an empty text.
-    Empty,
+    Null,
+    EmptyText,
     Scalar,
     Sequence(Vec<Outline<'t>>),
     Mapping(Vec<(Name<'t>, Outline<'t>)>),
@@ -47,7 +47,7 @@ impl<'t> Visitor<'t> for OutlineVisitor {
     }
 
     fn visit_unit<E>(self) -> Result<Self::Value, E> {
-        Ok(Outline::Empty)
+        Ok(Outline::Null)
     }
 
     fn visit_bool<E>(self, _: bool) -> Result<Self::Value, E> {
@@ -75,7 +75,7 @@ impl<'t> Visitor<'t> for OutlineVisitor {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Self::Value, E> {
-        Ok(if text.is_empty() { Outline::Empty } else { Outline::Scalar })
+        Ok(if text.is_empty() { Outline::EmptyText } else { Outline::Scalar })
     }
 
     fn visit_seq<A: SeqAccess<'t>>(self, mut access: A) -> Result<Self::Value, A::Error> {
