@@ -11,10 +11,10 @@ use serde_json::Value as Json;
 use serde_yaml::Value;
 
 use crate::input::limits::Budget;
-use crate::input::{lost_values, yaml};
+use crate::input::yaml;
 use crate::stray_secrets::{DuplicateKey, describe_type_error};
 use crate::typed::{deserialize, scalars};
-use crate::{keys, messages};
+use crate::{keys, lost_values, messages};
 
 /// Reads values of the type `T`.
 pub struct Fragment<T> {

@@ -28,6 +28,7 @@ mod input;
 mod keys;
 mod line_index;
 mod load;
+mod lost_values;
 mod messages;
 mod migrate;
 mod misspelled;

@@ -9,8 +9,9 @@ use crate::empty::{is_guard, open_tenant_warning, sections_of_open_tenants};
 use crate::error::ConfigError;
 use crate::expand;
 use crate::input::limits::Budget;
-use crate::input::{lost_values, yaml};
+use crate::input::yaml;
 use crate::keys::{self, Key, Shape};
+use crate::lost_values;
 use crate::references::MAX_REPORTED;
 use crate::typed::scalars;
 

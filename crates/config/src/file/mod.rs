@@ -14,11 +14,11 @@ use crate::error::{ConfigError, position_suffix};
 use crate::expand::{self, Reference};
 use crate::foreign::Tool;
 use crate::input::limits::Budget;
-use crate::input::{lost_values, yaml};
+use crate::input::yaml;
 use crate::line_index::{LineIndex, Position};
 use crate::stray_secrets::describe_type_error;
 use crate::typed::{deserialize, scalars};
-use crate::{keys, messages, text};
+use crate::{keys, lost_values, messages, text};
 
 /// State shared by the files of one configuration.
 pub(crate) struct Context {

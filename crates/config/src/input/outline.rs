@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, EnumAccess, IgnoredAny, MapAccess, SeqAccess, VariantAccess as _, Visitor};
 
 /// The shape of a value. Aliases are expanded, but merge keys are not.
-pub(super) enum Outline<'t> {
+pub(crate) enum Outline<'t> {
     Null,
     EmptyText,
     Scalar,
@@ -17,15 +17,15 @@ pub(super) enum Outline<'t> {
 
 /// A key. It borrows from the text unless it has an escape or a line break, and so knows its own position.
 #[derive(Deserialize)]
-pub(super) struct Name<'t>(#[serde(borrow)] Cow<'t, str>);
+pub(crate) struct Name<'t>(#[serde(borrow)] Cow<'t, str>);
 
 impl Name<'_> {
-    pub(super) fn as_str(&self) -> &str {
+    pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
 
     /// The rest of `text` after this key and its closing quote, if the position is known.
-    pub(super) fn rest_of<'t>(&self, text: &'t str) -> Option<&'t str> {
+    pub(crate) fn rest_of<'t>(&self, text: &'t str) -> Option<&'t str> {
         let end = text.substr_range(&self.0)?.end;
         Some(text[end..].trim_start_matches(['"', '\'']))
     }

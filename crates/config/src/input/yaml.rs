@@ -18,7 +18,7 @@ use crate::line_index::Position;
 const LITERAL: &str = "piko-literal";
 
 /// The merge key: `<<: *web` adds the entries of `&web`; entries beside it win.
-pub(super) const MERGE: &str = "<<";
+pub(crate) const MERGE: &str = "<<";
 
 /// The reason a text was not parsed.
 #[derive(Debug)]

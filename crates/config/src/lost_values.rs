@@ -6,9 +6,9 @@ use piko_units::Invalid;
 use serde_json::Value as Json;
 use serde_yaml::Value;
 
-use super::outline::{Name, Outline};
-use super::yaml::MERGE;
 use crate::inline_secrets::holds_secret;
+use crate::input::outline::{Name, Outline};
+use crate::input::yaml::MERGE;
 use crate::keys::{self, below};
 use crate::messages::without_location;
 use crate::stray_secrets::NO_VALUE;
