@@ -11,11 +11,12 @@ use crate::input::outline::{Name, Outline};
 use crate::input::yaml::MERGE;
 use crate::keys::{self, below};
 use crate::messages::without_location;
-use crate::stray_secrets::NO_VALUE;
+use crate::stray_secrets::{NO_VALUE, looks_like_key};
 
 /// YAML's tag for text, which on its own states that the text is empty.
 const TEXT_TAG: &str = "!!str";
 const TAG_OR_ANCHOR: &str = "text that begins with ! or & needs quotes";
+const ESCAPED_NAME: &str = "has an empty key whose name is written with an escape; write the name plainly";
 
 /// Rejects the first such slip in `value`, which is at `path`. The error quotes no value.
 ///
@@ -56,7 +57,13 @@ fn check(outline: &Outline, schema: &Json, path: &str, text: &str) -> Result<(),
 
 /// Checks an entry of the mapping at `path`, which has this schema.
 fn check_entry(name: &Name, entry: &Outline, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
-    let rest = name.rest_of(text).unwrap_or(":");
+    let is_empty = matches!(entry, Outline::Null | Outline::EmptyText);
+    let rest = match name.rest_of(text) {
+        Some(rest) => rest,
+        // An escape hides where the value is written. No program escapes plain words, so these can be refused.
+        None if is_empty && looks_like_key(name.as_str()) => return Err(Invalid::new(path, ESCAPED_NAME)),
+        None => ":",
+    };
     match (name.as_str(), entry) {
         (MERGE, Outline::Sequence(merged)) => {
             merged.iter().try_for_each(|one| check(one, schema, path, text))

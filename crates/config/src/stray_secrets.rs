@@ -117,7 +117,7 @@ fn has_secret(mapping: &Value) -> bool {
 }
 
 /// Whether the name is made of words, which a generated secret hardly is.
-fn looks_like_key(name: &str) -> bool {
+pub(crate) fn looks_like_key(name: &str) -> bool {
     name.chars().all(|character| character.is_ascii_alphabetic() || matches!(character, '_' | '-'))
 }
 

@@ -206,6 +206,22 @@ fn a_key_that_yaml_reads_as_empty_does_not_open_the_port() {
 }
 
 #[test]
+fn an_escape_in_the_name_does_not_hide_a_lost_value() {
+    for text in [
+        "proxy:\n  auth:\n    \"hmac_secret_ke\\x79\": !!hunter2\n",
+        "auth:\n  \"token_hmac_secret_ke\\x79\": !!hunter2\n",
+        "cluster:\n  \"secre\\x74\": &hunter2\n",
+    ] {
+        let outcome = check_server(text);
+        assert_eq!(outcome.code, Some(78), "{outcome:?}");
+        assert!(
+            outcome.stderr.contains("write the name plainly") && !outcome.stderr.contains("hunter2"),
+            "{outcome:?}"
+        );
+    }
+}
+
+#[test]
 fn a_value_that_is_left_out_on_purpose_is_accepted() {
     for text in [
         with_request_headers("{x-a: b,x-b: }"),
