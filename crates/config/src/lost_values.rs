@@ -8,6 +8,7 @@ use serde_yaml::Value;
 
 use crate::inline_secrets::holds_secret;
 use crate::input::outline::{Name, Outline};
+use crate::input::placement::Placement;
 use crate::input::yaml::MERGE;
 use crate::keys::{self, below};
 use crate::messages::without_location;
@@ -69,43 +70,63 @@ fn check_entry(name: &Name, entry: &Outline, schema: &Json, path: &str, text: &s
             merged.iter().try_for_each(|one| check(one, schema, path, text))
         }
         (MERGE, merged) => check(merged, schema, path, text),
-        (key, Outline::Null) => check_null(key, rest, schema, path),
-        (key, Outline::EmptyText) => check_empty_text(&below(path, key), rest),
+        (key, Outline::Null) if is_stray_map_entry(key, rest, schema) => Err(Invalid::new(path, NO_VALUE)),
+        (key, Outline::Null) => report(null_problem(key, rest, schema), key, schema, path, text),
+        (key, Outline::EmptyText) => report(empty_text_problem(rest), key, schema, path, text),
         (key, _) => check(entry, keys::field(schema, key), &below(path, key), text),
     }
 }
 
-/// Checks an entry without a value. `rest` is the text that follows its name.
-fn check_null(name: &str, rest: &str, schema: &Json, path: &str) -> Result<(), Invalid> {
-    // A section has no such schema. Its unknown keys are reported later, together with the known ones.
-    let entry_schema = &schema["additionalProperties"];
-    let is_map_entry = entry_schema.is_object() && !schema["properties"][name].is_object();
-    let is_text_entry = is_map_entry && keys::takes(entry_schema, "string");
-    let after_colon = rest.trim_start().strip_prefix(':');
-    if (is_map_entry && name.contains(':')) || (is_text_entry && after_colon.is_none()) {
-        return Err(Invalid::new(path, NO_VALUE));
+/// Turns the problem of an entry into an error, which names the entry unless it may be the rest of a secret.
+fn report(problem: Option<&str>, name: &str, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
+    let Some(problem) = problem else { return Ok(()) };
+    let is_known = schema["properties"][name].is_object();
+    if is_known || Placement::of(name, text) != Placement::Unclear {
+        return Err(Invalid::new(below(path, name), problem));
     }
+    Err(Invalid::new(path, problem))
+}
 
-    let Some(word) = after_colon.and_then(lone_word) else { return Ok(()) };
+/// The schema of an entry that the user has named, such as a header. The keys of a section have none.
+fn map_entry_schema<'s>(name: &str, schema: &'s Json) -> Option<&'s Json> {
+    let entry_schema = &schema["additionalProperties"];
+    if entry_schema.is_object() && !schema["properties"][name].is_object() {
+        return Some(entry_schema);
+    }
+    None
+}
+
+/// Whether a map's entry without a value is part of another entry. `rest` is the text that follows its name.
+fn is_stray_map_entry(name: &str, rest: &str, schema: &Json) -> bool {
+    // A section's unknown keys are reported later, together with the known ones.
+    let Some(entry_schema) = map_entry_schema(name, schema) else { return false };
+    let has_colon = rest.trim_start().starts_with(':');
+    name.contains(':') || (keys::takes(entry_schema, "string") && !has_colon)
+}
+
+/// The slip that has left an entry without a value, if any. `rest` is the text that follows its name.
+fn null_problem(name: &str, rest: &str, schema: &Json) -> Option<&'static str> {
+    let word = lone_word(rest.trim_start().strip_prefix(':')?)?;
+    let is_text_entry = map_entry_schema(name, schema).is_some_and(|entry| keys::takes(entry, "string"));
     // A section keeps its anchor when all of its keys are commented out.
     let is_anchor = word.starts_with('&') && (is_text_entry || holds_secret(name));
     if is_anchor || word.starts_with('!') {
-        return Err(Invalid::new(below(path, name), TAG_OR_ANCHOR));
+        return Some(TAG_OR_ANCHOR);
     }
-    Ok(())
+    None
 }
 
-/// Checks that a text is empty on purpose, since an empty key leaves a port open. `rest` follows the name of `key`.
-fn check_empty_text(key: &str, rest: &str) -> Result<(), Invalid> {
-    let word = first_word_of_value(rest).unwrap_or_default();
+/// The slip that has made a text empty, if any. An empty key leaves a port open. `rest` follows the entry's name.
+fn empty_text_problem(rest: &str) -> Option<&'static str> {
+    let word = first_word_of_value(rest)?;
     if word.starts_with('!') && word != TEXT_TAG {
-        return Err(Invalid::new(key, TAG_OR_ANCHOR));
+        return Some(TAG_OR_ANCHOR);
     }
     // The parser reads `|#abc` as an empty block with a comment.
     if word.contains('#') {
-        return Err(Invalid::new(key, "text that begins with a symbol needs quotes"));
+        return Some("text that begins with a symbol needs quotes");
     }
-    Ok(())
+    None
 }
 
 /// The value at the start of `text`, if it is written as one word on that line.
