@@ -81,7 +81,12 @@ fn check_entry(name: &Name, entry: &Outline, schema: &Json, path: &str, text: &s
 fn report(problem: Option<&str>, name: &str, schema: &Json, path: &str, text: &str) -> Result<(), Invalid> {
     let Some(problem) = problem else { return Ok(()) };
     let is_known = schema["properties"][name].is_object();
-    if is_known || Placement::of(name, text) != Placement::Unclear {
+    let is_key = match Placement::of(name, text) {
+        Placement::LineStart => true,
+        Placement::Apart => looks_like_key(name),
+        Placement::Unclear => false,
+    };
+    if is_known || is_key {
         return Err(Invalid::new(below(path, name), problem));
     }
     Err(Invalid::new(path, problem))

@@ -119,6 +119,7 @@ fn the_rest_of_a_login_or_a_repeated_part_of_a_secret_is_not_shown() {
         "listeners: [{endpoint_id: a, addr: 3000, basic_auth: al:pass,hunter2: tail}]",
         "cluster: {secret: pass,hunter2: !x }",
         "cluster: {secret: pass,hunter2: !!x }",
+        "cluster: {secret: pass, hunter2: !x }",
         "cluster: {secret: pass,hunter2,hunter2}",
         "cluster: {secret: pass,hunter2: a,hunter2: b}",
     ] {
