@@ -82,7 +82,7 @@ impl<T: DeserializeOwned> Fragment<T> {
 
 fn describe(error: yaml::Error, text: &str) -> String {
     let (mut message, mut at) = match error {
-        yaml::Error::Syntax(error) => (messages::without_location(&error), yaml::position_of(&error)),
+        yaml::Error::Syntax(error) => (messages::describe_syntax_error(&error), yaml::position_of(&error)),
         yaml::Error::Limit(limit, at) => (limit.to_string(), at),
     };
     if let Some(duplicate) = DuplicateKey::of(&message, text) {

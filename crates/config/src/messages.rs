@@ -28,6 +28,18 @@ pub(crate) fn without_location(error: &serde_yaml::Error) -> String {
     }
 }
 
+/// Describes why a text is not valid YAML, without its position.
+pub(crate) fn describe_syntax_error(error: &serde_yaml::Error) -> String {
+    let message = without_location(error);
+    // The parser quotes a value that does not fit a tag such as `!!int`, and the value may be a secret.
+    match message.split_once("invalid value: string \"") {
+        Some((key, _)) => {
+            format!("{key}the value does not fit its tag; text that begins with ! needs quotes")
+        }
+        None => message,
+    }
+}
+
 /// Extracts the section and the name from a parser error such as `proxy: duplicate entry with key "timeout"`.
 pub(crate) fn duplicate_key(message: &str) -> Option<(&str, &str)> {
     let (section, name) = message.split_once("duplicate entry with key \"")?;

@@ -11,7 +11,7 @@ use crate::error::ConfigError;
 use crate::input::limits::{Budget, Exceeded, MAX_BYTES};
 use crate::input::yaml;
 use crate::line_index::{LineIndex, Position};
-use crate::messages::{with_key, without_location};
+use crate::messages::{describe_syntax_error, with_key};
 use crate::stray_secrets::DuplicateKey;
 
 /// Reads a YAML file within the input limits, merge keys expanded.
@@ -41,7 +41,7 @@ pub fn parse_yaml(path: &Path, text: &str, budget: &Budget) -> Result<Value, Con
     let mut root = yaml::parse(text, budget).map_err(|e| match e {
         yaml::Error::Limit(limit, at) => file_error(at, limit.to_string()),
         yaml::Error::Syntax(e) => {
-            let message = without_location(&e);
+            let message = describe_syntax_error(&e);
             let at = yaml::position_of(&e);
             if let Some(duplicate) = DuplicateKey::of(&message, text) {
                 let problem = duplicate.redacted.unwrap_or_else(|| {

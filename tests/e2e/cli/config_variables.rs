@@ -186,6 +186,7 @@ fn a_value_that_yaml_would_lose_is_refused() {
         (with_request_headers("{x-key: &hunter2 }"), "text that begins with ! or & needs quotes"),
         (with_request_headers("{vary: accept, proxy}"), "a value with a comma needs quotes"),
         (with_request_headers("{<<: [{vary: accept, hunter2}]}"), "a value with a comma needs quotes"),
+        ("cluster:\n  secret: !!int hunter2\n".into(), "text that begins with ! needs quotes"),
         ("cluster:\n  secret: @hunter2\n".into(), "text that begins with @, % or ` needs quotes"),
     ] {
         let outcome = check_server(&text);
