@@ -92,6 +92,10 @@ pub(crate) fn invalid_in(schema: &Json, error: &TypeError) -> Invalid {
     }
     let mismatch = message.strip_prefix("invalid type: ").or_else(|| message.strip_prefix("invalid value: "));
     match mismatch.and_then(|mismatch| mismatch.rsplit_once(", expected ")) {
+        // Only a secret expects "text", and a generated one may begin with the sign of a comment.
+        Some(("unit value", "text")) => {
+            Invalid::new(key, "expected text, not nothing; text that begins with # needs quotes")
+        }
         Some((actual, expected)) => Invalid::new(
             key,
             format!("expected {}, not {}", describe_expected(schema, key, expected), describe_actual(actual)),

@@ -187,6 +187,7 @@ fn a_value_that_yaml_would_lose_is_refused() {
         (with_request_headers("{vary: accept, proxy}"), "a value with a comma needs quotes"),
         (with_request_headers("{<<: [{vary: accept, hunter2}]}"), "a value with a comma needs quotes"),
         ("cluster:\n  secret: !!int hunter2\n".into(), "text that begins with ! needs quotes"),
+        ("proxy:\n  auth:\n    hmac_secret_key: #hunter2\n".into(), "text that begins with # needs quotes"),
         ("cluster:\n  secret: @hunter2\n".into(), "text that begins with @, % or ` needs quotes"),
     ] {
         let outcome = check_server(&text);
